@@ -58,6 +58,7 @@ struct SubqueryRun<'p> {
     reserved_bytes: usize,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per outer row")]
 enum MarkSubquery<'p> {
     Value(SubqueryExec<'p>),
     Set { rows: RowInput<'p>, set: MatchSet, matches: &'p [Expr] },

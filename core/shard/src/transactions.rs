@@ -392,7 +392,7 @@ impl OpenTransaction {
             let is_replaced = |table| reads.has_read(table) && !self.draft.contains(table);
             !shard.tables_being_replaced().any(is_replaced)
                 && !has_moved()
-                && reads.is_valid_despite(&shard.store, self.snapshot_ts, &is_seen)
+                && reads.is_valid_despite(&shard.store, self.snapshot_ts, is_seen)
         };
         self.is_invalidated = self.is_invalidated || !holds(&self.reads);
         match (self.is_invalidated, holds(&self.latest.reads)) {

@@ -115,7 +115,9 @@ pub(super) async fn send(
     let (done, catalog) = (transaction.completed_statements(), first_catalog(transaction));
     transaction.begin_reads();
     transaction.next_attempt();
-    let Some(statement) = routed_statement::describe(instance, group, call) else { return Ok(None) };
+    let Some(statement) = routed_statement::describe(instance, group, call) else {
+        return Ok(None);
+    };
     let arguments = encode(&BlockRequest {
         arguments: arguments.to_vec(),
         catalog: catalog.as_ref().map(|catalog| catalog.version),

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, Timestamp,
-    TransactionId, TransactionProgress,
+    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, TransactionId,
+    TransactionProgress,
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
