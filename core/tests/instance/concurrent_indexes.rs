@@ -66,6 +66,19 @@ fn run_first_stage(world: &mut World, conn: ConnId, create: &str) {
     }
 }
 
+/// Like [`run_first_stage`], but continues until no replica set makes statements wait for that stage.
+/// The second stage could end before such a statement is retried.
+fn run_until_unfenced(world: &mut World, conn: ConnId, create: &str) {
+    run_first_stage(world, conn, create);
+    let is_fenced = |state: &State| {
+        let mut drafts = state.replicas.shard.iter().flat_map(|shard| shard.drafts().values());
+        drafts.any(|draft| draft.is_committing())
+    };
+    while (0..world.nodes.len()).any(|at| world.state(at, is_fenced)) {
+        world.step();
+    }
+}
+
 /// Restarts the first instance between the stages of `create`.
 pub(super) fn leave_invalid(world: &mut World, conn: ConnId, create: &str) {
     run_first_stage(world, conn, create);
@@ -134,7 +147,7 @@ fn writes_during_the_statement_reach_the_index() {
 #[test]
 fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
     for_each_table(&TABLES[..2], |world| {
-        run_first_stage(world, DDL, CREATE);
+        run_until_unfenced(world, DDL, CREATE);
         world.expect(0, IDLE, &[("begin; delete from t where id = 5", "DELETE 1")]);
         let statements = [
             ("update t set v = 1 where id <> 5", "UPDATE 199"),
@@ -166,7 +179,7 @@ fn a_failed_statement_drops_its_index() {
     });
     for_each_table(&TABLES[..1], |world| {
         world.expect(0, DDL, &[("set statement_timeout = 500", "SET")]);
-        run_first_stage(world, DDL, CREATE);
+        run_until_unfenced(world, DDL, CREATE);
         let delete = ("begin; delete from t where id = 5", "DELETE 1");
         world.expect(0, IDLE, &[delete, ("commit", "COMMIT"), (STATE, "is absent")]);
         assert!(world.received(0, DDL, "C57014"));
