@@ -457,9 +457,14 @@ pub struct DetachArguments {
     /// The copied data directory, which must not be in use
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Name of the new cluster. Give the same name to all copies that belong together
+    /// Name of the new cluster. Give the same name to all copies that belong together, and another
+    /// name to each further clone
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     pub cluster_name: String,
+    /// Confirm that the symbolic link wal in the directory leads to a copy of the write-ahead log,
+    /// and not to the original's. Required if the original was started with --wal-dir
+    #[arg(long)]
+    pub wal_is_copied: bool,
 }
 
 fn cluster_name(text: &str) -> Result<String, &'static str> {

@@ -3,19 +3,41 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use basalt_core::offline::{self, OfflineError};
+use basalt_core::storage::wal::WAL_DIR;
 use basalt_net::disk::{DataDir, Files};
 
 use crate::arguments::DetachArguments;
 use crate::{instance_options, print_stdout};
 
 /// Runs `basalt detach`, which makes a copied data directory part of a separate cluster.
-pub fn detach(DetachArguments { data_dir, cluster_name }: &DetachArguments) -> Result<ExitCode> {
+pub fn detach(arguments: &DetachArguments) -> Result<ExitCode> {
+    let DetachArguments { data_dir, cluster_name, wal_is_copied } = arguments;
+    if !wal_is_copied {
+        check_wal_is_inside(data_dir)?;
+    }
     for_each_instance(data_dir, |files| {
         let uuid = offline::detach(|operation| files.run(&operation), cluster_name)?;
         Ok(format!("belongs to cluster {cluster_name} ({uuid})"))
     })
+}
+
+/// Fails if the WAL of an instance in `data_dir` is a symbolic link. A copied link still leads to
+/// the original's WAL, so the original would replay the commits of the clone at its next start.
+fn check_wal_is_inside(data_dir: &Path) -> Result<()> {
+    for directory in instance_options::instance_directories(data_dir) {
+        let link = directory.join(WAL_DIR);
+        if let Ok(target) = std::fs::read_link(&link) {
+            bail!(
+                "{} is a link to {}, which the original may use too; copy that directory, point \
+                 the link to the copy, and repeat this command with --wal-is-copied",
+                link.display(),
+                target.display()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Runs `basalt verify --data-dir`, which fails if the WAL of an instance is damaged.

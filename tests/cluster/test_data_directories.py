@@ -58,6 +58,24 @@ def test_copies_stop_until_they_are_detached():
         assert [node.value("SELECT count(*) FROM t") for node in copies] == ["0"] * 3
 
 
+def test_detach_refuses_a_copy_that_may_share_the_wal_of_its_original():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        node.stop()
+        wal = (node.directory / "wal").rename(node.directory.with_name("separate-wal"))
+        (node.directory / "wal").symlink_to(wal)
+        clone = copy.copy(node)
+        clone.directory = node.directory.with_name("clone")
+        ignore = shutil.ignore_patterns("admin.sock")
+        shutil.copytree(node.directory, clone.directory, symlinks=True, ignore=ignore)
+        status, output = command(clone, "detach", "--cluster-name", "staging")
+        assert status == 1 and f"is a link to {wal}" in output, output
+        (clone.directory / "wal").unlink()
+        (clone.directory / "wal").symlink_to(shutil.copytree(wal, wal.with_name("clone-wal")))
+        status, output = command(clone, "detach", "--cluster-name", "staging", "--wal-is-copied")
+        assert status == 0 and "belongs to cluster staging" in output, output
+
+
 def test_wal_that_is_truncated_after_a_clean_shutdown_is_refused():
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
