@@ -62,7 +62,7 @@ const INFRASTRUCTURE_TARGETS: [&str; 8] = [
     "basalt_net::",
 ];
 /// The text fields that are kept in the events of all other modules.
-const PUBLIC_FIELDS: [&str; 9] = [
+const PUBLIC_FIELDS: [&str; 10] = [
     "message",
     "database",
     "group",
@@ -70,6 +70,7 @@ const PUBLIC_FIELDS: [&str; 9] = [
     "problem",
     "omission",
     "replicaset",
+    "sqlstate",
     "subscription",
     "table",
 ];
@@ -156,6 +157,7 @@ mod tests {
     fn recent_log_omits_errors_that_can_quote_rows_and_the_messages_of_plugins() {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLog), || {
             tracing::warn!(target: "basalt_subscriber::supervisor", error = "private", rows = 3, "failed");
+            tracing::warn!(target: "basalt_core::expiry::task", sqlstate = "23503", "skipped");
             tracing::warn!(target: "plugin", "private");
             tracing::error!(target: "basalt::reload", "private");
             tracing::warn!(target: "basalt_plugin_runtime::invoke", "private");
@@ -163,6 +165,7 @@ mod tests {
             tracing::warn!(target: "basalt_net::outbound", error = "reset", "link lost");
         });
         let text = basalt_net::recent_log::text();
+        assert!(text.contains("skipped sqlstate=\"23503\"\n"), "{text}");
         assert!(text.contains("supervisor: failed error=(omitted) rows=3\n"), "{text}");
         assert!(
             text.contains("link lost error=\"reset\"\n") && !text.contains("private"),
