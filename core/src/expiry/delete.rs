@@ -25,7 +25,7 @@ const BATCH_DURATION: Duration = Duration::from_millis(20);
 /// The `lock_timeout` of a transaction with several rows, and of one with a single row.
 const BATCH_LOCK_TIMEOUT: &str = "1ms";
 const ROW_LOCK_TIMEOUT: &str = "50ms";
-/// The number of rows of a page that may wait in vain for [`ROW_LOCK_TIMEOUT`].
+/// The number of rows of a page whose lock waits may reach [`ROW_LOCK_TIMEOUT`].
 const LOCKED_ROWS_MAX: usize = 4;
 /// The defaults of roles and databases that apply, because triggers and expressions depend on them.
 /// So do custom settings, whose names have a period.
@@ -105,7 +105,7 @@ impl<'a> Deleter<'a> {
     /// Deletes the rows with `keys` that are still expired, and returns their number.
     ///
     /// # Errors
-    /// Only an error that says nothing about a row, such as a failover or a change of the table.
+    /// An error for which [`ends_task`] holds. Any other error only skips its row.
     pub fn delete(
         &self,
         context: &mut RoutineContext<'_>,
@@ -193,7 +193,7 @@ impl<'a> Deleter<'a> {
     }
 }
 
-/// Returns whether trying other rows after `error` would be in vain. An unavailable replica set is
+/// Returns whether `error` would also occur for all other rows. An unavailable replica set is
 /// not such a case, because other rows may not need it.
 fn ends_task(error: &SqlError) -> bool {
     error.is_table_changed()

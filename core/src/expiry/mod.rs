@@ -43,8 +43,8 @@ use crate::wait;
 
 /// The shortest pause between two passes over a table.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The further pause for each row that a pass has examined in vain, in memory and on disk, and for
-/// each that it could not delete. They keep such work to about a hundredth of the core.
+/// The additional pause per unexpired row that a pass has examined, in memory and on disk, and per
+/// expired row that it could not delete. The pauses keep that work to about 1% of the core.
 const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
 const PAUSE_PER_COLD_ROW: Duration = Duration::from_micros(200);
 const PAUSE_PER_SKIPPED_ROW: Duration = Duration::from_millis(2);
@@ -52,7 +52,7 @@ const PAUSE_PER_SKIPPED_ROW: Duration = Duration::from_millis(2);
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of tables that an instance works on at once.
 const TASKS_MAX: usize = 4;
-/// The time after which a task makes way for other tables.
+/// The time after which a task yields to the tasks of other tables.
 const TASK_DURATION: Duration = Duration::from_millis(250);
 
 /// Starts the steps that are due, and interrupts those that must end.
@@ -191,6 +191,7 @@ impl Task<'_> {
         .await
     }
 
+    /// Scans and deletes pages of `table` until the pass ends or [`TASK_DURATION`] has elapsed.
     /// Returns the pause before the next step.
     fn take_steps(self, context: &mut RoutineContext<'_>, table: &TableRef) -> SqlResult<Duration> {
         let (scan, end) = (ExpiryScan::new(table)?, self.now() + TASK_DURATION);
@@ -253,9 +254,10 @@ impl Task<'_> {
         PAUSE_MIN + per_row * times(unexpired) + PAUSE_PER_SKIPPED_ROW * times(skipped)
     }
 
-    /// Returns whether the table is known not to belong to a dump that is being restored. Its
-    /// triggers and foreign keys would follow its rows, and a deleted parent would make the restore
-    /// fail. Once rows have been loaded and no restore is running, the answer is final.
+    /// Returns whether the table is known not to belong to a dump that is being restored. A dump
+    /// creates triggers and foreign keys after it has loaded the rows, and would fail if a
+    /// referenced row had been deleted. Once the table has rows and no restore is running, the
+    /// answer is final.
     fn is_restored(self, context: &RoutineContext<'_>) -> SqlResult<bool> {
         if !self.expiry.borrow().is_restored {
             let (activity, unresponsive) = context.wait(collect_from_all(self.instance))?;

@@ -13,7 +13,7 @@ use crate::state::expiry::TableExpiry;
 /// The time after which a statement is canceled, such as one whose trigger does not return.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The work on one table until it makes way for others.
+/// The deletion of expired rows from one table, until it yields to the tasks of other tables.
 #[derive(Clone, Copy)]
 pub struct Task<'a> {
     pub instance: &'a InstanceHandle,

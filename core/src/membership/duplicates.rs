@@ -4,7 +4,7 @@
 //! that the original is still alive. There are two lines of defense:
 //!
 //! 1. Before it sends any Raft message, a process whose address is not the registered one asks the
-//!    registered address who runs there. This also protects a cluster of an earlier release.
+//!    registered address for its ID. This also protects a cluster of an earlier release.
 //! 2. Peers [ignore a second address](crate::transport::address_claims) while the first one
 //!    answers, and tell the duplicate. This covers a copy that cannot reach its original, and an
 //!    original that returns after a copy has taken its place.

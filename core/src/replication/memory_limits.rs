@@ -8,8 +8,8 @@
 //!   limits   256 │ 256 │ 64   the quorum does not: the small follower stops when it is full
 //! ```
 //! A full follower keeps its rows and its vote, but takes no entries. The leader keeps no log for
-//! it, and offers it snapshots. It accepts one once the rows fit again, because the log would lead
-//! it through their peak.
+//! it, and offers it snapshots. The follower accepts a snapshot once the rows fit again. It cannot
+//! replay the log instead, because that would rebuild the tables at their largest size.
 //!
 //! In any role, a replica stops applying its log when its rows reach the limit, as they can after a
 //! restart with a lower one. If old row versions are the cause, their readers lose their snapshots.
@@ -37,7 +37,7 @@ const PRESSURE_PERCENT: u64 = 75;
 const BACKLOG_DIVISOR: u64 = 4;
 /// A snapshot file below the memory limit divided by this number is assumed to fit.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
-/// The number of probe intervals for which a larger one waits for the leader's first probe.
+/// The number of probe intervals for which a larger snapshot waits for the leader's first probe.
 const AWAITED_PROBES: u32 = 4;
 /// Old snapshots may keep the log waiting for the leader wait timeout divided by this number, so
 /// that the statements which wait for the log do not time out.
@@ -173,8 +173,8 @@ fn measure(state: &mut State) -> ReplicaMemory {
     }
 }
 
-/// Has this leader offer its full followers a snapshot instead of entries, and replaces one whose
-/// rows no longer show that they would fit.
+/// Makes this leader offer its full followers a snapshot instead of entries. Requests a new
+/// snapshot if the latest one is too large for a follower, but the current rows would fit.
 fn serve_full_followers(state: &mut State) {
     let Some(shard) = state.replicas.shard.as_mut().filter(|shard| shard.group.is_leader()) else {
         return;
