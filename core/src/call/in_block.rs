@@ -217,6 +217,9 @@ fn run(
     };
     check_catalog()?;
     let settings = routine_context.context.settings.clone();
+    // The request does not say which values end with the transaction. A `SET` that repeats such a
+    // value makes it permanent, which only the session can record.
+    settings.borrow_mut().make_values_local();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
     let output = routed_statement::run(instance, routine_context, prepared, values);
     // An error, too, can depend on a definition, and leave a custom setting defined.

@@ -308,6 +308,17 @@ fn a_statement_of_a_block_returns_if_it_leaves_state_to_its_session() {
 }
 
 #[test]
+fn a_delegated_statement_can_make_a_local_setting_permanent() {
+    for level in LEVELS {
+        let mut world = cluster_in_block(level);
+        world.expect(0, A, &[("set local app.last = 'set'", "SET")]);
+        assert_eq!(requests(&mut world, &insert("setting"), "<3>")[0], "call");
+        let show = "select '<' || current_setting('app.last') || '>'";
+        world.expect(0, A, &[("commit", "COMMIT"), (show, "<set>")]);
+    }
+}
+
+#[test]
 fn a_delegated_statement_leaves_its_deferred_work_to_the_commit() {
     let schema = "
         create table child (item int references item initially deferred);
