@@ -42,7 +42,7 @@ pub enum LazyStep {
 #[derive(Debug)]
 pub struct OpenQuery {
     pub operators: SuspendedQuery,
-    /// The account of `operators`.
+    /// The memory that `operators` are charged to.
     pub memory: Memory,
     pub transaction: TransactionId,
     pub snapshot: StatementSnapshot,
@@ -53,7 +53,7 @@ pub struct OpenQuery {
 /// A lazy query that may have further rows.
 #[derive(Debug)]
 pub(crate) struct LazyQuery {
-    /// The statement that stands for each fetch. It has the query's columns and accesses.
+    /// The statement that each fetch executes. It has the query's columns and table accesses.
     pub fetch: Arc<Prepared>,
     pub state: Box<OpenQuery>,
 }
@@ -91,8 +91,8 @@ pub(crate) async fn replan(
 }
 
 impl LazyQuery {
-    /// Opens the query with the lazy `plan` in the current transaction. That has no side effects.
-    /// It reads `snapshot`, or a new one for `None`.
+    /// Opens the query with the lazy `plan` in the current transaction, without side effects. The
+    /// query reads `snapshot`, or a new snapshot for `None`.
     ///
     /// # Errors
     /// The errors of reading its tables, except for those that a particular row causes.

@@ -1,6 +1,6 @@
 //! A statement of a transaction block that runs, with all its user code, at the leader of its rows.
 //!
-//! The leader continues the client's transaction for one statement, and reports how far it has got:
+//! The leader continues the client's transaction for one statement, and reports its progress:
 //!
 //! ```text
 //!   session                                   leader
@@ -16,9 +16,9 @@
 //! # Definitions
 //!
 //! A serializable transaction must know every [definition](crate::txn::definitions) that it has
-//! used. The leader reports only their keys, and the session looks them up. The results are the
-//! same, because the statement runs on the leader only while that has the catalog version with which
-//! the transaction began.
+//! used. The leader reports only their keys, and the session looks them up. Both instances find the
+//! same definitions, because the leader runs the statement only while it has the catalog version
+//! with which the transaction began.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -56,6 +56,7 @@ struct BlockRequest {
     arguments: Vec<Datum>,
     /// The catalog version that the leader must have, or `None` at READ COMMITTED.
     catalog: Option<CatalogVersion>,
+    /// The session's [`Transaction::unlocked_sequences`].
     unlocked_sequences: BTreeMap<TableId, CatalogVersion>,
 }
 
@@ -65,6 +66,7 @@ wire_struct!(BlockRequest { arguments, catalog, unlocked_sequences });
 struct BlockResponse {
     result: RoutedResult,
     progress: DelegatedProgress,
+    /// The keys of the definitions that the statement has used, if it is serializable.
     definitions: Vec<DefinitionKey>,
     /// Whether the transaction's writes need several log entries.
     is_large: bool,
@@ -85,7 +87,8 @@ pub(super) fn is_possible(
         let first = first_catalog(transaction).zip(current.ok());
         first.is_some_and(|(first, current)| first.version == current.version)
     };
-    // Only the session takes the snapshot of a transaction that keeps one.
+    // A `READ ONLY` or `REPEATABLE READ` transaction keeps its first snapshot, which only the
+    // session can take.
     state.replicas.cluster_format() >= SINCE
         && !settings.read_only()
         && !settings.is_repeatable_read()
@@ -148,8 +151,8 @@ pub(super) async fn send(
         transaction.count_written(usize::MAX, usize::MAX);
     }
     let result = match routed_statement::accept(instance, call, result) {
-        // The leader has rolled the statement back. Its catalog differs, which is not the fault of
-        // the route.
+        // The leader has another catalog version, and has rolled the statement back. That does not
+        // count against the predictor, which has named the right replica set.
         Err(error) if error.is_table_changed() => return Ok(None),
         Ok(None) => return Ok(None),
         result => result,
@@ -180,7 +183,8 @@ pub async fn serve(
             let transaction = routine_context.transaction()?;
             transaction.unlocked_sequences.replace(unlocked_sequences);
             routine_context.share_statement_time();
-            // The copy numbers its snapshots anew, so those of earlier statements must be gone.
+            // This copy of the transaction numbers its snapshots from the start, so release the
+            // snapshots of earlier statements first.
             commit::rollback_to_savepoint(instance, &transaction);
             transaction.next_attempt();
             let output = run_as_statement(routine_context, &mut |routine_context| {
@@ -200,8 +204,9 @@ pub async fn serve(
 /// Runs the statement `prepared` with `values`, as [`routed_statement::run`] does.
 ///
 /// # Errors
-/// Its own, [`SqlError::table_changed`] unless this leader has the version `catalog` throughout, or
-/// [`SqlError::bucket_not_owned`] if the statement has left state that only its session can keep.
+/// The statement's error, [`SqlError::table_changed`] if this leader's catalog version differs from
+/// `catalog` before or after the statement, or [`SqlError::bucket_not_owned`] if the statement has
+/// left state that only its session can keep.
 fn run(
     instance: &InstanceHandle,
     routine_context: &mut RoutineContext<'_>,
@@ -222,7 +227,8 @@ fn run(
     settings.borrow_mut().make_values_local();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
     let output = routed_statement::run(instance, routine_context, prepared, values);
-    // An error, too, can depend on a definition, and leave a custom setting defined.
+    // Check the catalog and the settings even after an error. A stale definition may have caused
+    // it, and a failed statement still defines the custom settings that it has assigned.
     check_catalog()?;
     let settings = settings.borrow();
     if settings.has_reset() || settings.version() != version && settings.overrides() != overrides {
@@ -241,6 +247,7 @@ fn run(
     Ok(output)
 }
 
+/// Returns the encoded [`BlockResponse`] for a statement that has ended in `transaction`.
 fn response(state: &State, transaction: &Transaction, result: RoutedResult) -> ResponseKind {
     let known = transaction.definitions.borrow();
     ResponseKind::Payload(encode(&BlockResponse {

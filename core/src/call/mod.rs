@@ -5,7 +5,7 @@
 //! transaction of its own, which is repeated after a conflict.
 //!
 //! [`body`] executes a procedure once, in any language. A [`routed`] statement runs, with its user
-//! code, at the leader of its rows, also [`in_block`].
+//! code, at the leader of its rows. [`in_block`] does the same within a transaction block.
 
 pub mod body;
 pub mod in_block;
@@ -149,7 +149,7 @@ fn execute<'a>(
     }
 }
 
-/// Runs a statement that calls functions or fires triggers, here or at the leader of its rows.
+/// Runs a statement that calls functions or fires triggers, locally or at the leader of its rows.
 async fn run_procedural(
     instance: &InstanceHandle,
     call: &Call<'_>,
@@ -279,6 +279,8 @@ async fn with_routine_context<T>(
     .await
 }
 
+/// Evaluates the arguments of a `CALL` or `DO` and runs its procedure, locally or on another
+/// instance. Returns the values of the output parameters.
 async fn run(
     instance: &InstanceHandle,
     call: &Call<'_>,

@@ -167,7 +167,8 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
             predict(state, call, arguments, predictor).filter(|owner| is_remote(state, *owner))
         }
     }?;
-    // A row that cannot be converted must prevent the commit, and a cursor's name must be unique.
+    // Only the session converts rows to the client's encoding, and a failure to do so must prevent
+    // the commit. The leader also cannot see the session's cursors, or avoid their names.
     let Call { prepared, context, .. } = call;
     let converts_rows = prepared.procedural.is_some()
         && prepared.columns.is_some()

@@ -1,13 +1,13 @@
 //! The snapshots that a transaction takes before it reads a table.
 //!
-//! A leader usually takes its share of a snapshot when the transaction first reads from it. That is
+//! A leader usually takes its part of a snapshot when the transaction first reads from it. That is
 //! too late for these statements, which need not read any table:
 //!
 //! | statement | snapshot |
 //! |---|---|
 //! | a call of `pg_export_snapshot()` | global |
-//! | the first query of a `READ ONLY` or `REPEATABLE READ` transaction | that of any first query |
-//! | the opening of a cursor at READ COMMITTED that reads tables later | that of its fetches |
+//! | the first query of a `READ ONLY` or `REPEATABLE READ` transaction | the one that it keeps |
+//! | the opening of a cursor at READ COMMITTED that reads tables later | the one that its fetches read |
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::{ColumnsRead, Plan};
@@ -118,6 +118,8 @@ pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
     }
 }
 
+/// Returns the way to take the snapshot for `call`. `sole_owner` is the replica set that has all
+/// rows of the database, if any, and `has_read` is whether an earlier statement has read rows.
 fn choose_method(
     call: &Call<'_>,
     transaction: &Transaction,
@@ -140,6 +142,7 @@ fn choose_method(
     }
 }
 
+/// Fails with SQLSTATE 0A000 if `transaction` cannot export a snapshot.
 fn check_export(transaction: &Transaction) -> SqlResult<()> {
     if transaction.is_read_committed() {
         // Its later statements would have to read the exported snapshot instead of new ones.

@@ -105,7 +105,7 @@ pub async fn open_cursor(
         }
         None => open_query(frontend, plan, params, None).await?,
     };
-    // A loop fetches at once.
+    // A `FOR` loop fetches at once, so no setting can change that would make it open again.
     let opening = command_id
         .filter(|_| first_rows == 0)
         .map(|command_id| Box::new(Opening { params: params.to_vec(), command_id }));
@@ -304,7 +304,8 @@ async fn compute_rows(
             cursor.early_settings = Some(EarlySettings::for_cursor(&old.query, frontend.context()));
         }
         let count = cursor.rows.count() as usize;
-        // A query that has been asked for more rows than it has is complete.
+        // Only a fetch of new rows depends on the settings. If an earlier fetch has passed the last
+        // row, PostgreSQL has finished the query too.
         if let Some(settings) = cursor.early_settings.as_ref().filter(|_| !cursor.is_committed)
             && cursor.requested < needed
             && cursor.requested <= count

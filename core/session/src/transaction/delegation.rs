@@ -11,7 +11,7 @@ use basalt_base::{CatalogVersion, GroupId, SnapshotRef, TableId, wire_struct};
 
 use super::{RoutineState, Transaction};
 
-/// More attempts than one statement can make.
+/// An upper bound on the number of attempts that one statement makes, with all its user code.
 const ATTEMPTS_PER_STATEMENT_MAX: u64 = 1 << 36;
 
 /// The changes that a delegated statement has made to the leader's copy of its transaction.
