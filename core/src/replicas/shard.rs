@@ -9,7 +9,7 @@ use basalt_consensus::group::Group;
 use basalt_shard::ShardReplica;
 use basalt_shard::schema_change::ShardDraft;
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::txn::ledger::TwoPhaseRecord;
+use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
 use basalt_types::RowWrite;
 
 use super::Replicas;
@@ -162,6 +162,14 @@ impl Replicas {
     /// Returns whether transaction `id` is prepared on this replica set and still undecided here.
     pub fn has_prepared(&self, id: TransactionId) -> bool {
         self.primary_of(id).is_some()
+    }
+
+    /// Returns the final vote of this replica set for the transaction `id`, while that is prepared.
+    pub fn final_vote(&self, id: TransactionId) -> Option<&FinalVote> {
+        match self.shard.as_ref()?.ledger.transaction(id)? {
+            TwoPhaseRecord::Prepared(prepared) => prepared.final_vote.as_ref(),
+            TwoPhaseRecord::Committed { .. } => None,
+        }
     }
 
     /// Returns the primary participant of transaction `id`, if the transaction is prepared on this

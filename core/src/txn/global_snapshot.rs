@@ -63,7 +63,6 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::freeze::{self, FREEZE_MAX};
-use super::one_round::final_vote;
 use super::write_admission::wait_for_resolution;
 use super::{follower_client, migration_gate};
 use crate::errors::no_leader;
@@ -371,7 +370,7 @@ pub async fn list_committed(
     let index = {
         let state = &mut *instance.borrow_mut();
         let (asked, now, is_leader) = (transactions.len(), state.env.now, state.is_shard_leader());
-        let has_final_vote = |id: &TransactionId| final_vote(&state.replicas, *id).is_some();
+        let has_final_vote = |id: &TransactionId| state.replicas.final_vote(*id).is_some();
         if stamp.is_none() && transactions.iter().any(has_final_vote) {
             // The freeze has not waited for it, so later writes to its reads may be in the
             // snapshot.

@@ -202,14 +202,6 @@ pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> Respon
     respond_when_committed(instance, index, response).await
 }
 
-/// Returns the final vote of this replica set for the transaction `id`, while that is prepared.
-pub fn final_vote(replicas: &Replicas, id: TransactionId) -> Option<&FinalVote> {
-    match replicas.shard.as_ref()?.ledger.transaction(id)? {
-        TwoPhaseRecord::Prepared(prepared) => prepared.final_vote.as_ref(),
-        TwoPhaseRecord::Committed { .. } => None,
-    }
-}
-
 /// Returns whether the transaction `id` has read or locked rows on this leader other than those of
 /// `writes`. Its prepare entry protects only the written rows from a leader change.
 pub fn depends_on_other_rows(

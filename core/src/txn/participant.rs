@@ -18,7 +18,7 @@ use basalt_storage::Store;
 use super::history::needs_several_entries;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::LOCK_POLL_INTERVAL;
-use super::one_round::{RecoveredOutcome, depends_on_other_rows, final_vote};
+use super::one_round::{RecoveredOutcome, depends_on_other_rows};
 use super::open_transactions::validated_entry;
 use super::{one_round, write_admission};
 use crate::errors::outcome_unknown;
@@ -61,7 +61,7 @@ pub async fn prepare(
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
                 let will_decide = primary == instance.borrow().replicas.own_group()
-                    && final_vote(&instance.borrow().replicas, progress.id).is_none();
+                    && instance.borrow().replicas.final_vote(progress.id).is_none();
                 return vote(instance, progress.id, index.filter(|_| !will_decide), has_read).await;
             }
             Err(error) => error,
@@ -93,7 +93,7 @@ async fn vote(
     index: Option<LogIndex>,
     has_read: bool,
 ) -> ResponseKind {
-    let timestamp = final_vote(&instance.borrow().replicas, id).map(|vote| vote.timestamp);
+    let timestamp = instance.borrow().replicas.final_vote(id).map(|vote| vote.timestamp);
     let Some(timestamp) = timestamp else {
         let vote = conditional_vote(&instance.borrow(), id, has_read);
         return respond_when_committed(instance, index, vote).await;
@@ -174,7 +174,7 @@ async fn prepare_large(
 /// did, and an error otherwise. An undecided transaction is aborted first (presumed abort), unless
 /// all of its votes are final.
 pub async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
-    let own_vote = final_vote(&instance.borrow().replicas, id).cloned();
+    let own_vote = instance.borrow().replicas.final_vote(id).cloned();
     if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().replicas.is_recovered_commit(id))
     {
         let outcome = one_round::recover(instance, id, own_vote).await;

@@ -12,7 +12,6 @@ use basalt_shard::transactions::Transactions;
 use basalt_shard::write_buffer::WriteBuffer;
 
 use super::freeze::note_delayed_writer;
-use super::one_round::final_vote;
 use super::reached_tables::ReachedTables;
 use crate::cold::admission::are_cold_buffers_full;
 use crate::env::Env;
@@ -286,7 +285,7 @@ pub async fn wait_for_resolution(
         if state.env.now.mono >= deadline && is_resolving(&state.replicas, id) {
             basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
             let mut voters =
-                final_vote(&state.replicas, id).into_iter().flat_map(|vote| &vote.writers);
+                state.replicas.final_vote(id).into_iter().flat_map(|vote| &vote.writers);
             return Err(no_leader(
                 *voters.find(|of| state.replicas.is_down(**of)).unwrap_or(&primary),
             ));
