@@ -44,7 +44,8 @@ use crate::replication::snapshot::{install, send};
 use crate::replication::{log_compaction, memory_limits};
 use crate::state::{InstanceHandle, State};
 use crate::transport::relay_state::Interest;
-use crate::txn::{commit, deadlocks, in_doubt};
+use crate::txn::commit::{self, in_doubt};
+use crate::txn::locks::deadlocks;
 
 /// The interval at which a WAL write is retried on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);

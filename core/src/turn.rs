@@ -24,7 +24,7 @@ use crate::replicas::bucket_map::BucketMap;
 use crate::replicas::leader::LeaderState;
 use crate::replicas::ring_replica::RingReplica;
 use crate::state::advisory::lock_table::AdvisoryTable;
-use crate::txn::large_commit::abort_orphaned_intents;
+use crate::txn::commit::large_commit::abort_orphaned_intents;
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
 /// which follows immediately.

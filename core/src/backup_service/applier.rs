@@ -27,8 +27,8 @@ use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
 use crate::state::InstanceHandle;
 use crate::txn;
-use crate::txn::large_commit::entry_batch_len;
-use crate::txn::table_owners::Owners;
+use crate::txn::commit::large_commit::entry_batch_len;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// The applier has no session, and waits for locks until it is interrupted.
@@ -226,7 +226,7 @@ impl<'a> Applier<'a> {
                 entry_batch_len(&writes, self.instance.borrow().env.config.limits.page_rows);
             self.transaction.next_attempt();
             let block = basalt_types::write_block::WriteBlock::of(&writes[..count]);
-            txn::fill::fill(self.owners(), block).await?;
+            txn::remote::fill::fill(self.owners(), block).await?;
             writes.drain(..count);
         }
         Ok(())

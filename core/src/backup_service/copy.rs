@@ -29,7 +29,7 @@ use crate::message::ResponseKind;
 use crate::message::feed::{BucketRanges, CopiedRows, CopyPosition, FeedRequest};
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::{InstanceHandle, State};
-use crate::txn::follower_read_index::catch_up_strictly;
+use crate::txn::reads::follower_read_index::catch_up_strictly;
 use crate::wait;
 
 /// The size in bytes at which a batch ends, of changes and again of copied rows.

@@ -47,7 +47,7 @@ use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait::{self, unless_interrupted};
 
 /// The time after which a job stops loading, so that the worker can record its progress and catch

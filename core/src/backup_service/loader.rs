@@ -30,8 +30,8 @@ use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
 use crate::message::feed::{FeedRequest, LoadRequest};
 use crate::state::{InstanceHandle, State};
-use crate::txn::large_commit::entry_batch_len;
-use crate::txn::write_admission;
+use crate::txn::commit::large_commit::entry_batch_len;
+use crate::txn::locks::write_admission;
 use crate::wait;
 
 /// Sends the rows of `load` to their owners on behalf of the restore `owner`, and waits until they

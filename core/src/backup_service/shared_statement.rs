@@ -32,9 +32,9 @@ use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::apply::apply;
-use crate::txn::large_commit::entry_batch_len;
-use crate::txn::table_owners::Owners;
+use crate::txn::commit::large_commit::entry_batch_len;
+use crate::txn::locks::table_owners::Owners;
+use crate::txn::remote::apply::apply;
 use crate::wait;
 
 /// The maximum number of batches on one leader, which its write buffer can tell apart.

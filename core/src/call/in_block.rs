@@ -15,7 +15,7 @@
 //!
 //! # Definitions
 //!
-//! A serializable transaction must know every [definition](crate::txn::definitions) that it has
+//! A serializable transaction must know every [definition](crate::txn::commit::definitions) that it has
 //! used. The leader reports only their keys, and the session looks them up. Both instances find the
 //! same definitions, because the leader runs the statement only while it has the catalog version
 //! with which the transaction began.
@@ -39,13 +39,13 @@ use super::routed_statement::{self, Output, RoutedResult};
 use super::work::run_as_statement;
 use crate::engine::InstanceEngine;
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
-use crate::query::forwarded_session::ResolvedStatement;
+use crate::query::forward::forwarded_session::ResolvedStatement;
 use crate::rpc::client::call_leader_interruptible;
 use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::commit::{self, definitions};
 use crate::txn::history::needs_several_entries;
-use crate::txn::{commit, definitions};
 
 /// The first format in which a leader accepts such a statement.
 const SINCE: FormatVersion = FormatVersion(4);

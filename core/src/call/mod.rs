@@ -40,9 +40,9 @@ use crate::ddl::concurrent_index;
 use crate::engine::{InstanceEngine, plugins, subscriptions};
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::fiber::FiberConfig;
-use crate::query::call_context::{CallContext, CallMode};
-use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::query::statement::call_context::{CallContext, CallMode};
+use crate::query::statement::side_effects::SideEffects;
 use crate::state::{InstanceHandle, RoutineRunner};
 
 /// The result of a statement that has succeeded.

@@ -7,7 +7,7 @@
 //! - Earlier executions have shown that the database's home, or the hash of an argument,
 //!   [predicts](crate::state::query::delegation) the replica set.
 //!
-//! The statement is a [forwarded write](crate::txn::forwarded_write): its result is logged with its
+//! The statement is a [forwarded write](crate::txn::commit::forwarded_write): its result is logged with its
 //! rows, and so survives a lost response. That works only for a commit on one replica set. If it
 //! turns out to need another one, or to change its session, the leader rolls it back and the
 //! client's instance runs it instead. The route therefore never affects the result.
@@ -38,12 +38,12 @@ use crate::engine::InstanceEngine;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::query::distributed::deferred_fk;
-use crate::query::forwarded_session::ResolvedStatement;
+use crate::query::forward::forwarded_session::ResolvedStatement;
 use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::definitions::validate_definitions;
-use crate::txn::{commit, forwarded_write, outcomes};
+use crate::txn::commit::definitions::validate_definitions;
+use crate::txn::commit::{self, forwarded_write, outcomes};
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum size of a result that is logged, in bytes.

@@ -18,9 +18,9 @@ use super::body;
 use crate::engine::plugins;
 use crate::message::ForwardedStatement;
 use crate::query::forward;
-use crate::query::forwarded_session::{ResolvedStatement, resolve};
+use crate::query::forward::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
-use crate::query::side_effects::SideEffects;
+use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
 use crate::state::query::delegation::StatementKey;
 

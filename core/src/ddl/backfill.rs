@@ -35,13 +35,13 @@ use crate::message::ddl::Installation;
 use crate::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
-use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
-use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::query::statement::call_context::{CallContext, CallMode};
+use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
-use crate::txn::fill::fill;
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_owners::Owners;
+use crate::txn::remote::fill::fill;
 use crate::wait;
 
 /// Whether other transactions can write to a table while a schema change reads its rows.

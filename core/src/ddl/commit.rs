@@ -1,6 +1,6 @@
 //! `COMMIT` and `ROLLBACK` of a transaction that has changed the catalog, on the session's instance.
 //!
-//! The commit is the ordinary [two-phase commit](crate::txn::coordinator), with the ring as the
+//! The commit is the ordinary [two-phase commit](crate::txn::commit::coordinator), with the ring as the
 //! primary participant. Prepared replica sets read the outcome from their own replicas of the ring,
 //! so they do not depend on the coordinator once it is decided.
 //!
@@ -32,10 +32,11 @@ use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::{broadcast, client};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::definitions::validate_definitions;
-use crate::txn::outcomes::{self, CommitDecision};
-use crate::txn::table_owners::Owners;
-use crate::txn::{self, coordinator};
+use crate::txn;
+use crate::txn::commit::coordinator;
+use crate::txn::commit::definitions::validate_definitions;
+use crate::txn::commit::outcomes::{self, CommitDecision};
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// How long a commit waits for the other instances and the replica sets to apply it.

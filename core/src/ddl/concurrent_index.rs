@@ -37,7 +37,7 @@ use super::statement::{added_index, apply_and_commit};
 use super::yielding_lock::lock;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_owners::Owners;
 
 /// Returns the request of `plan` if it is `CREATE INDEX CONCURRENTLY`.
 pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {

@@ -38,7 +38,7 @@ use crate::monitor::signals::{self, check_may_signal};
 use crate::rpc::broadcast;
 use crate::rpc::propose::propose_repeatedly;
 use crate::state::{InstanceHandle, State};
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// How long a statement waits for other sessions to end, as in PostgreSQL.

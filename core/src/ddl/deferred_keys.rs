@@ -19,8 +19,8 @@ use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 
 use super::backfill;
 use crate::query::distributed::deferred_fk;
+use crate::txn::locks::table_owners::Owners;
 use crate::txn::open_transactions::resolve_deferrable;
-use crate::txn::table_owners::Owners;
 
 /// Settles the pending checks that were planned for any of `tables`, which a statement in `context`
 /// is about to change.

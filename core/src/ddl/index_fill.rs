@@ -30,8 +30,8 @@ use crate::query::commit::commit_durably;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::query::distributed::shares::Shares;
-use crate::txn::table_owners::Owners;
-use crate::txn::{commit, coordinator};
+use crate::txn::commit::{self, coordinator};
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// The maximum number of rows that one transaction locks.

@@ -39,16 +39,16 @@ use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
 use crate::errors::{no_leader, starting};
 use crate::message::ddl::SequenceOperation;
-use crate::query::call_context::{CallContext, CallMode};
-use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::query::statement::call_context::{CallContext, CallMode};
+use crate::query::statement::side_effects::SideEffects;
 use crate::read_only;
 use crate::readiness;
 use crate::replicas::Replicas;
 use crate::replicas::ring_view::RingView;
 use crate::rpc::propose::propose_repeatedly;
 use crate::state::{InstanceHandle, State};
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait::{self, unless_interrupted};
 
 /// Installs the relations that a statement of a transaction with a draft needs. For

@@ -13,7 +13,7 @@ use basalt_session::Transaction;
 use basalt_types::schema::TableDef;
 
 use crate::state::InstanceHandle;
-use crate::txn::{commit, outcomes};
+use crate::txn::commit::{self, outcomes};
 
 /// Returns whether `ops` do nothing but validate constraints or indexes of the tables in `catalog`,
 /// as the first change of `transaction`. Other transactions then see the same definitions and rows

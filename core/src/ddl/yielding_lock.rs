@@ -18,8 +18,8 @@ use basalt_types::schema::TableDef;
 
 use crate::message::ddl::DraftRequest;
 use crate::txn::commit::rollback_to_savepoint;
-use crate::txn::table_admission::lock_timeout;
-use crate::txn::table_owners::Owners;
+use crate::txn::locks::table_admission::lock_timeout;
+use crate::txn::locks::table_owners::Owners;
 
 /// How long a failed index build waits for writers before it leaves its invalid index in place.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);

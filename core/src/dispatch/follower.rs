@@ -5,7 +5,7 @@
 //! This includes the prepare record of any transaction whose writes the query may have seen on
 //! another replica set.
 //!
-//! Only a leader can take part in a [global snapshot](crate::txn::global_snapshot), because it must
+//! Only a leader can take part in a [global snapshot](crate::txn::snapshots::global_snapshot), because it must
 //! block writers. A follower copies the result:
 //!
 //! ```text
@@ -26,12 +26,12 @@ use super::shard;
 use crate::cold::read::unless_disk_stalls;
 use crate::message::follower::{FollowerRequest, SnapshotPosition};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::query::on_follower::check_opened_by;
+use crate::query::local::on_follower::check_opened_by;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::follower_read_index::{catch_up_strictly, follower_deadline};
+use crate::txn::reads::follower_read_index::{catch_up_strictly, follower_deadline};
 
 /// Executes `request` as a follower of `group`. The response is `NotLeader` if this instance is not
 /// following, cannot catch up in time, or is draining and would have to open a transaction.

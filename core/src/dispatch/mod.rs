@@ -33,8 +33,9 @@ use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
 use crate::transport::inflight_requests::{self, InflightKey};
-use crate::txn::forwarded_write::reject_outdated_write;
-use crate::txn::{commit, follower_read_index, forwarded_write};
+use crate::txn::commit::forwarded_write::reject_outdated_write;
+use crate::txn::commit::{self, forwarded_write};
+use crate::txn::reads::follower_read_index;
 use crate::wait::{boxed, with_background, with_timeout};
 
 /// Starts a task that executes a request from the peer `from` and sends the response.
@@ -299,8 +300,12 @@ pub async fn dispatch(
             boxed(|| ddl::participant::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard { request: ShardRequest::Sequence(request), .. } => {
-            boxed(|| crate::query::remote_sequences::handle_request(instance, request, interrupt))
-                .await
+            boxed(|| {
+                crate::query::sequences::remote_sequences::handle_request(
+                    instance, request, interrupt,
+                )
+            })
+            .await
         }
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
             boxed(|| feed::handle_request(instance, request, interrupt)).await

@@ -8,9 +8,12 @@ use crate::message::{ResponseKind, ShardRequest};
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
 use crate::state::InstanceHandle;
-use crate::txn::participant::{prepare, report_decision, resolve_outcome};
-use crate::txn::remote_read::{ReadMode, read};
-use crate::txn::{apply, commit, freeze, global_snapshot, migration_gate, one_round, outcomes};
+use crate::txn::commit::participant::{prepare, report_decision, resolve_outcome};
+use crate::txn::commit::{self, one_round, outcomes};
+use crate::txn::locks::{freeze, migration_gate};
+use crate::txn::remote::apply;
+use crate::txn::remote::remote_read::{ReadMode, read};
+use crate::txn::snapshots::global_snapshot;
 use crate::wait::{boxed, respond_when_committed};
 
 /// Returns the transaction that `request` opens on this leader, unless it is open already.

@@ -64,24 +64,25 @@ use crate::monitor::signals;
 use crate::notify;
 use crate::publisher::session_slots::check_replication_role;
 use crate::publisher::walsender;
-use crate::query::attempt::StatementResult;
 use crate::query::distributed::deferred_fk;
+use crate::query::local::attempt::StatementResult;
 use crate::query::planning::{
     Specialization, must_wait_for_catalog, planning_error, prepare_long, refresh_catalog,
     specialize,
 };
 use crate::query::route::Route;
-use crate::query::side_effects::SideEffects;
+use crate::query::statement::side_effects::SideEffects;
 use crate::query::statement::{Statement, choose_snapshot};
 use crate::query::{self, local};
 use crate::read_only::check_cluster_writable;
 use crate::replicas::ring_view::RingView;
 use crate::security::{access, logins, passwords};
 use crate::state::{InstanceHandle, State};
-use crate::txn::definitions::finish_definition_reads;
-use crate::txn::ring_reads::reads_ring_only;
-use crate::txn::table_owners::Owners;
-use crate::txn::{commit, definitions, exported_snapshot};
+use crate::txn::commit::definitions::finish_definition_reads;
+use crate::txn::commit::{self, definitions};
+use crate::txn::locks::table_owners::Owners;
+use crate::txn::reads::ring_reads::reads_ring_only;
+use crate::txn::snapshots::exported_snapshot;
 use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -537,7 +538,7 @@ impl Engine for InstanceEngine {
         interrupt: &Interrupt,
         parse: impl FnOnce() -> SqlResult<T>,
     ) -> SqlResult<T> {
-        query::long_text::run(&self.instance, context, sql, interrupt, parse).await
+        query::planning::long_text::run(&self.instance, context, sql, interrupt, parse).await
     }
 
     fn is_home(&self, context: &SessionContext) -> bool {
@@ -743,7 +744,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
                 return user_code.execute(instance, call, rows).await;
             }
             Step::TakeSnapshot => {
-                boxed(|| crate::txn::pending_snapshot::take(instance, call)).await
+                boxed(|| crate::txn::snapshots::pending_snapshot::take(instance, call)).await
             }
             Step::AdmitSender => {
                 boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt))
@@ -799,7 +800,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
 /// Runs the statement of `call` [wherever its rows are](steps::run), records its side
 /// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
-/// [validates](crate::txn::coordinator::validate_reads) the transaction's reads, and returns an
+/// [validates](crate::txn::commit::coordinator::validate_reads) the transaction's reads, and returns an
 /// error instead of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
@@ -831,8 +832,13 @@ async fn run_and_finish(
     // A statement that only reads may have used an old snapshot, but a leader buffers writes only
     // while all of the transaction's reads on it are current.
     let current = transaction.last_executor().filter(|_| ended.has_changed_rows());
-    match crate::txn::coordinator::validate_reads(instance, transaction, current, call.interrupt)
-        .await
+    match crate::txn::commit::coordinator::validate_reads(
+        instance,
+        transaction,
+        current,
+        call.interrupt,
+    )
+    .await
     {
         Ok(()) => ended,
         Err(error) => {

@@ -9,7 +9,8 @@ use basalt_session::Call;
 use crate::query::planning::needs_routine_context;
 use crate::read_only::check_cluster_writable;
 use crate::state::State;
-use crate::txn::{definitions, pending_snapshot};
+use crate::txn::commit::definitions;
+use crate::txn::snapshots::pending_snapshot;
 
 /// The steps before a statement is dispatched, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::env::Env;
 use crate::query::route::Route;
 use crate::replicas::Replicas;
-use crate::txn::ring_reads::reads_ring_only;
+use crate::txn::reads::ring_reads::reads_ring_only;
 
 /// Checks that the `forward` option or setting of `call` permits `route`.
 ///

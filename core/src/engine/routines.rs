@@ -26,15 +26,15 @@ use super::InstanceEngine;
 use crate::errors::{no_leader, starting};
 use crate::fiber::{FIBERS_MAX, yield_turn};
 use crate::message::{RequestKind, ResponseKind};
-use crate::query::call_context::{CallContext, CallMode};
-use crate::query::long_text;
-use crate::query::side_effects::SideEffects;
+use crate::query::planning::long_text;
 use crate::query::statement::Statement;
+use crate::query::statement::call_context::{CallContext, CallMode};
+use crate::query::statement::side_effects::SideEffects;
 use crate::readiness::{sync_with_ring, wait_for_known_catalog};
 use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::definitions;
+use crate::txn::commit::definitions;
 
 /// The number of fibers that are reserved for statements, which routines may be waiting for.
 const STATEMENT_FIBERS: usize = FIBERS_MAX / 8;

@@ -20,7 +20,7 @@ use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::state::disk_space::DiskSpace;
 use crate::state::feed::FeedState;
-use crate::txn::global_copies::announce;
+use crate::txn::remote::global_copies::announce;
 use crate::wait;
 
 /// The shortest interval between an instance's updates of the slots in the ring.

@@ -22,7 +22,8 @@ use crate::rpc::propose::propose;
 use crate::state::InstanceHandle;
 use crate::state::feed::{FeedState, Lease};
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::{commit, global_snapshot};
+use crate::txn::commit;
+use crate::txn::snapshots::global_snapshot;
 use crate::wait::{self, unless_interrupted};
 
 /// How long the instance of a slot's reader has to confirm that it is still reading.

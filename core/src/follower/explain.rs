@@ -11,8 +11,8 @@ use basalt_types::Datum;
 
 use super::routing::{exclusive_target, follower_policy};
 use crate::query::route::{Route, predicted_groups};
-use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::query::statement::side_effects::SideEffects;
 use crate::state::State;
 
 impl State {

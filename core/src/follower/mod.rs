@@ -16,8 +16,8 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`routing`], [`explain`], [`selection`](crate::state::follower::selection), [`follower_client`](crate::txn::follower_client) |
-//! | the follower | [`follower_read_index`](crate::txn::follower_read_index), [`on_follower`](crate::query::on_follower), `dispatch::follower` |
+//! | the session's instance | [`routing`], [`explain`], [`selection`](crate::state::follower::selection), [`follower_client`](crate::txn::reads::follower_client) |
+//! | the follower | [`follower_read_index`](crate::txn::reads::follower_read_index), [`on_follower`](crate::query::local::on_follower), `dispatch::follower` |
 //!
 //! `docs/cluster/follower-reads.md` describes the guarantees.
 

@@ -25,12 +25,13 @@ use basalt_shard::transactions::{read_conflict, transaction_lost};
 use crate::env::Env;
 use crate::message::follower::QuerySnapshot;
 use crate::message::{RequestKind, ResponseKind};
-use crate::query::call_context::{CallContext, CallMode};
-use crate::query::forwarded_rows::Inbox;
-use crate::query::on_follower::is_snapshot_query;
+use crate::query::forward;
+use crate::query::forward::forwarded_rows::Inbox;
+use crate::query::local::on_follower;
+use crate::query::local::on_follower::is_snapshot_query;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
-use crate::query::{forward, on_follower};
+use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::replicas::Replicas;
 use crate::rpc::client::call_follower;
 use crate::rpc::stream_reader::read_result;
@@ -38,7 +39,7 @@ use crate::state::follower::FollowerState;
 use crate::state::follower::selection::nearest_replicas;
 use crate::state::{InstanceHandle, State};
 use crate::transport::state::RpcState;
-use crate::txn::ring_reads::reads_ring_only;
+use crate::txn::reads::ring_reads::reads_ring_only;
 use crate::wait::unless_interrupted;
 
 /// A follower on which to run a statement.

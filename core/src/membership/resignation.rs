@@ -13,7 +13,7 @@ use basalt_shard::transactions::AlsoAffected;
 
 use crate::replicas::leader::drain::{Drain, DrainConditions};
 use crate::state::{InstanceHandle, State};
-use crate::txn::migration_gate::admit_lock_holders;
+use crate::txn::locks::migration_gate::admit_lock_holders;
 use crate::wait;
 
 /// How long a transfer that the governor or an operator has requested waits for open transactions.

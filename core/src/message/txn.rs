@@ -71,7 +71,7 @@ pub enum ShardRequest {
     /// `wait`.
     AbortWaiter { transaction: TransactionId, wait: u64 },
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
-    /// decides the outcome. With an `offer`, the vote may be [final](crate::txn::one_round).
+    /// decides the outcome. With an `offer`, the vote may be [final](crate::txn::commit::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
     /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
     /// this covers only the current statement, whose snapshot is then released.
@@ -235,7 +235,7 @@ impl Wire for OnLockConflict {
     }
 }
 
-/// A coordinator's request for [final votes](crate::txn::one_round).
+/// A coordinator's request for [final votes](crate::txn::commit::one_round).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneRoundOffer {
     /// All participants, each of which has writes.

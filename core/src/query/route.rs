@@ -8,7 +8,7 @@
 //! dry-run against an empty database that records the buckets accessed. The result is a lower bound,
 //! because real rows can lead to further buckets, and because the dry run stops at the first function
 //! call that has a side effect. `nextval` has none if its values were
-//! [prefetched](super::sequence_prefetch).
+//! [prefetched](super::sequences::sequence_prefetch).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -25,13 +25,13 @@ use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use super::call_context::{CallContext, CallMode};
+use super::statement::call_context::{CallContext, CallMode};
 use super::statement::{Statement, is_read_only};
 use crate::replicas::Replicas;
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
-use crate::txn::global_copies::{global_copy_for, needs_all_copies};
-use crate::txn::ring_reads::{is_set_constraints, reads_ring_only};
+use crate::txn::reads::ring_reads::{is_set_constraints, reads_ring_only};
+use crate::txn::remote::global_copies::{global_copy_for, needs_all_copies};
 
 /// The destination of a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -21,7 +21,7 @@ use crate::replicas::leader::migration::MigrationState;
 use crate::rpc::client;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::global_copies::announce;
+use crate::txn::remote::global_copies::announce;
 use crate::wait;
 
 /// The interval for polling a condition that a migration is waiting for.

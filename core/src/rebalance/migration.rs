@@ -38,7 +38,8 @@ use crate::replicas::leader::drain::{Drain, DrainConditions};
 use crate::replicas::leader::migration::Outbound;
 use crate::replicas::leader::throttle::{Lag, Throttle};
 use crate::state::{InstanceHandle, State};
-use crate::txn::{global_copies, migration_gate};
+use crate::txn::locks::migration_gate;
+use crate::txn::remote::global_copies;
 use crate::wait;
 
 /// The interval at which a migration checks on the long transactions that it waits for.

@@ -19,8 +19,8 @@ use crate::message::{LookupResult, WaitingSession};
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::state::InstanceHandle;
-use crate::txn::coordinator::validate_participants;
-use crate::txn::table_owners::Owners;
+use crate::txn::commit::coordinator::validate_participants;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// The number of attempts to compare one page, and the pause between them.

@@ -19,8 +19,8 @@ use crate::ddl::validation::read_separately;
 use crate::errors::starting;
 use crate::message::LookupResult;
 use crate::state::InstanceHandle;
-use crate::txn::coordinator::validate_participants;
-use crate::txn::table_owners::Owners;
+use crate::txn::commit::coordinator::validate_participants;
+use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// The number of attempts to compare one page, and the pause between them.

@@ -437,7 +437,7 @@ fn share_locks_span_replica_sets() {
 fn table_lock_conflict_fails_on_a_follower() {
     use basalt_types::lock_tag::TableLockMode;
 
-    use basalt_core::internals::txn::lock_wait::{LockAcquirer, LockConflict};
+    use basalt_core::internals::txn::locks::lock_wait::{LockAcquirer, LockConflict};
 
     let world = three_instances();
     let follower = (0..3).find(|at| !world.state(*at, State::is_shard_leader)).unwrap();

@@ -5,7 +5,7 @@ use basalt_base::TransactionId;
 
 use super::*;
 use basalt_core::internals::AdvisoryRequest;
-use basalt_core::internals::txn::freeze;
+use basalt_core::internals::txn::locks::freeze;
 
 const CONN: ConnId = ConnId(7);
 const UPDATE: &str = "update t set v = 2 where id = 1";

@@ -10,8 +10,8 @@ use basalt_session::Transaction;
 use super::distributed::{accounts_in, one_account_per_set, replica_sets, transfer};
 use super::*;
 use basalt_core::internals::transport::pending_requests::RpcOutcome;
-use basalt_core::internals::txn::freeze;
-use basalt_core::internals::txn::global_snapshot::{open, take};
+use basalt_core::internals::txn::locks::freeze;
+use basalt_core::internals::txn::snapshots::global_snapshot::{open, take};
 use basalt_core::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 
 const A: ConnId = ConnId(1);

@@ -12,7 +12,7 @@ use super::global_tables::report_link;
 use super::*;
 use basalt_core::internals::rebalance::migration::{self, handover_timeout};
 use basalt_core::internals::replicas::handovers::is_handing_over;
-use basalt_core::internals::txn::in_doubt::DECISIONS_PER_TURN;
+use basalt_core::internals::txn::commit::in_doubt::DECISIONS_PER_TURN;
 use basalt_core::internals::wait;
 use basalt_core::message::ShardRequest;
 use basalt_core::views::sim_view::has_bucket_without_sole_owner;

@@ -7,7 +7,7 @@ use basalt_pgwire::client;
 use bytes::BytesMut;
 
 use super::*;
-use basalt_core::internals::txn::global_copies::announce;
+use basalt_core::internals::txn::remote::global_copies::announce;
 
 const SQL: ConnId = ConnId(7);
 const STREAM: ConnId = ConnId(8);

@@ -33,17 +33,18 @@ use super::streaming::{ResultStream, is_paged};
 use super::{deferred_fk, direct_load, stages};
 use crate::fiber::FiberConfig;
 use crate::message::WaitingSession;
-use crate::query::call_context::{CallContext, CallMode};
+use crate::query::local::streaming::closed_outcome;
 use crate::query::route::{may_take_snapshot, predicted_groups};
+use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::{Statement, is_read_only};
-use crate::query::streaming::closed_outcome;
 use crate::state::{InstanceHandle, State};
-use crate::txn::definitions::check_definitions;
-use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
-use crate::txn::large_commit::is_large;
-use crate::txn::table_owners::Owners;
-use crate::txn::unsent_writes::UnsentWrites;
-use crate::txn::{commit, coordinator, global_snapshot, outcomes, shared_snapshot};
+use crate::txn::commit::definitions::check_definitions;
+use crate::txn::commit::large_commit::is_large;
+use crate::txn::commit::unsent_writes::UnsentWrites;
+use crate::txn::commit::{self, coordinator, outcomes};
+use crate::txn::locks::table_owners::Owners;
+use crate::txn::snapshots::global_snapshot::{SnapshotKind, SnapshotRequest};
+use crate::txn::snapshots::{global_snapshot, shared_snapshot};
 use crate::wait::{self, boxed, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.

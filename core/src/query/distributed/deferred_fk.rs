@@ -16,12 +16,12 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_types::schema::TableDef;
 
 use crate::message::WaitingSession;
-use crate::query::catalog_view::CatalogView;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::query::planning::catalog_view::CatalogView;
 use crate::replicas::ring_view::RingView;
 use crate::state::InstanceHandle;
-use crate::txn::coordinator;
+use crate::txn::commit::coordinator;
 use crate::txn::open_transactions::resolve_deferrable;
 use crate::wait::{self, next_turn};
 

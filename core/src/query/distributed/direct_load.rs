@@ -1,7 +1,7 @@
 //! Direct loads: a `COPY` or a large `INSERT` into a table that is new or truncated in its transaction.
 //!
 //! The `INSERT`, or each batch of the `COPY`, is an ordinary statement until it has succeeded. Its
-//! writes then [fill](crate::txn::fill) the table's private storage instead of the transaction's buffer.
+//! writes then [fill](crate::txn::remote::fill) the table's private storage instead of the transaction's buffer.
 //! They cannot be undone or hidden there, so the conditions resemble those of PostgreSQL's
 //! `COPY FREEZE`:
 //!
@@ -20,9 +20,9 @@ use basalt_types::RowWrite;
 use basalt_types::write_block::WriteBlock;
 
 use crate::readiness;
-use crate::txn::fill::fill;
-use crate::txn::large_commit::{entry_batch_len, is_large};
-use crate::txn::table_owners::Owners;
+use crate::txn::commit::large_commit::{entry_batch_len, is_large};
+use crate::txn::locks::table_owners::Owners;
+use crate::txn::remote::fill::fill;
 use crate::wait::{self, unless_interrupted};
 
 /// The first format whose leaders do not validate a transaction's reads against its own fills.

@@ -13,11 +13,11 @@ use basalt_session::{Call, CommandCompletion, Outcome, SessionContext};
 use super::stages;
 use crate::env::Env;
 use crate::query::route::readers_of;
-use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::query::statement::side_effects::SideEffects;
 use crate::replicas::Replicas;
 use crate::state::State;
-use crate::txn::global_copies::needs_all_copies;
+use crate::txn::remote::global_copies::needs_all_copies;
 
 /// The maximum number of buckets that are listed by number rather than counted.
 const LISTED_BUCKETS_MAX: usize = 4;

@@ -26,9 +26,9 @@ use crate::message::{
 use crate::query::planning::refresh_catalog;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::apply_batches::batches;
-use crate::txn::follower_client::call_participant;
-use crate::txn::global_copies::locks_all_copies;
+use crate::txn::reads::follower_client::call_participant;
+use crate::txn::remote::apply_batches::batches;
+use crate::txn::remote::global_copies::locks_all_copies;
 use crate::wait::{self, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.

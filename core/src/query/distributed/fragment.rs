@@ -36,16 +36,16 @@ use bytes::Bytes;
 use crate::fiber::FiberConfig;
 use crate::message::fragment::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::message::{ResponseKind, WaitingSession};
-use crate::query::local_slice::{LocalReader, StoreAccess};
+use crate::query::local::local_slice::{LocalReader, StoreAccess};
 use crate::replicas::Replicas;
 use crate::rpc::stream_reader::StreamReader;
 use crate::state::query::held_writes::HeldWrites;
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
-use crate::txn::follower_read_index::wait_for_writer;
+use crate::txn::locks::table_admission::wait_for_tables;
 use crate::txn::open_transactions::stored_table;
-use crate::txn::read_age::read_report;
-use crate::txn::table_admission::wait_for_tables;
+use crate::txn::reads::follower_read_index::wait_for_writer;
+use crate::txn::reads::read_age::read_report;
 use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent};
 
 /// The largest block, in bytes, that travels to another replica set by way of the coordinator. That

@@ -18,8 +18,8 @@ use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
 use crate::fiber::{FiberConfig, StatementFiber};
 use crate::message::txn::RowLocator;
-use crate::query::internal_context::internal_context;
 use crate::query::statement::Statement;
+use crate::query::statement::internal_context::internal_context;
 use crate::replicas::ring_view::RingView;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
@@ -240,7 +240,13 @@ impl Reader for DistributedReader<'_> {
         let Some((statement, time)) = self.statement else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
-        crate::query::system_views::compute(self.executor.instance, statement, time, table, keys)
+        crate::query::functions::system_views::compute(
+            self.executor.instance,
+            statement,
+            time,
+            table,
+            keys,
+        )
     }
 }
 

@@ -28,7 +28,7 @@ use crate::message::txn::RowLocator;
 use crate::message::{Lookup, LookupKind, LookupResult};
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
-use crate::txn::global_copies::global_copy_for;
+use crate::txn::remote::global_copies::global_copy_for;
 
 /// The maximum number of reads in one request, which a leader serves in one time slice.
 const BATCH_READS_MAX: usize = SLICE_ROWS;

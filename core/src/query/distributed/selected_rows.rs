@@ -20,7 +20,7 @@ use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::RemoteRowCache;
 use crate::message::txn::RowLocator;
 use crate::query::local::row_locked_error;
-use crate::txn::apply_batches::LOCKS_MAX;
+use crate::txn::remote::apply_batches::LOCKS_MAX;
 use crate::wait::next_turn;
 
 /// The number of round trips up to which rows are locked strictly one after another.

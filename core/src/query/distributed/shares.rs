@@ -10,7 +10,7 @@
 //!   refused    A, B, C ─► roll back ─► run again ─► A ─► B ─► C
 //! ```
 //! An autocommit statement saves even that round trip, by leaving its shares to the
-//! [commit](crate::txn::unsent_writes).
+//! [commit](crate::txn::commit::unsent_writes).
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,9 @@ use bytes::Bytes;
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor, Share};
 use super::row_cache::RemoteRowCache;
 use crate::message::txn::{ApplyBatch, OnLockConflict, ShardRequest};
-use crate::txn::apply_batches::LOCKS_MAX;
-use crate::txn::large_commit::is_large;
-use crate::txn::unsent_writes::UnsentWrites;
+use crate::txn::commit::large_commit::is_large;
+use crate::txn::commit::unsent_writes::UnsentWrites;
+use crate::txn::remote::apply_batches::LOCKS_MAX;
 use crate::wait::{self, next_turn};
 
 /// The shares of one statement.

@@ -1,4 +1,4 @@
-//! The [streaming](crate::query::streaming) of a query that reads several replica sets.
+//! The [streaming](crate::query::local::streaming) of a query that reads several replica sets.
 //!
 //! The reads of such a query are normally validated after its last row, and it restarts if they
 //! have changed. Its rows are final earlier in two cases:
@@ -23,11 +23,11 @@ use basalt_types::schema::TableRef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::RemoteRowCache;
-use crate::query::statement::Statement;
-use crate::query::streaming::{
+use crate::query::local::streaming::{
     has_final_definitions, needs_query_memory, release, wait_for_reader,
 };
-use crate::txn::coordinator::{validate_participants, validate_reads};
+use crate::query::statement::Statement;
+use crate::txn::commit::coordinator::{validate_participants, validate_reads};
 
 /// The estimated number of rows from which a query is worth a global snapshot.
 const PAGED_ROWS_MIN: f64 = 10_000.0;

@@ -1,4 +1,4 @@
-//! The transactions that wait to [share](crate::txn::shared_snapshot) a global snapshot.
+//! The transactions that wait to [share](crate::txn::snapshots::shared_snapshot) a global snapshot.
 
 use basalt_base::SqlResult;
 use basalt_runtime::{Mono, Resolver};

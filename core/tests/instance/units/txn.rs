@@ -6,7 +6,7 @@ mod apply_batches {
     use basalt_types::RowWrite;
     use bytes::Bytes;
 
-    use basalt_core::internals::txn::apply_batches::{LOCKS_MAX, batches};
+    use basalt_core::internals::txn::remote::apply_batches::{LOCKS_MAX, batches};
 
     #[test]
     fn locks_precede_the_writes_and_share_a_batch_with_the_first_of_them() {
@@ -31,7 +31,7 @@ mod apply_batches {
 mod deadlocks {
     use basalt_base::{InstanceId, TransactionId};
 
-    use basalt_core::internals::txn::deadlocks::{rank, victims};
+    use basalt_core::internals::txn::locks::deadlocks::{rank, victims};
 
     #[test]
     fn one_victim_is_chosen_per_cycle() {
@@ -78,7 +78,7 @@ mod one_round {
 
     use basalt_core::internals::outcome_unknown;
     use basalt_core::internals::transport::pending_requests::RpcOutcome;
-    use basalt_core::internals::txn::one_round::{Votes, count_votes};
+    use basalt_core::internals::txn::commit::one_round::{Votes, count_votes};
     use basalt_core::message::ResponseKind;
 
     #[test]

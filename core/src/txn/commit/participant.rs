@@ -1,0 +1,465 @@
+//! The participant side of distributed transactions: a replica set leader's part in validation and
+//! two-phase commit.
+
+use std::time::Duration;
+
+use basalt_base::format::FormatVersion;
+use basalt_base::{
+    GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
+};
+use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
+use basalt_session::Interrupt;
+use basalt_shard::PreparedOutcome;
+use basalt_shard::feed::LoggedWrites;
+use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost, with_conflict_of};
+use basalt_shard::txn::ledger::TwoPhaseRecord;
+use basalt_storage::Store;
+
+use super::large_commit::{LargeCommitError, lock_and_collect_writes};
+use super::one_round;
+use super::one_round::{RecoveredOutcome, depends_on_other_rows};
+use crate::errors::outcome_unknown;
+use crate::memory::wait_for_memory;
+use crate::message::ResponseKind;
+use crate::message::txn::OneRoundOffer;
+use crate::replicas::Replicas;
+use crate::state::{InstanceHandle, State};
+use crate::txn::history::needs_several_entries;
+use crate::txn::locks::lock_wait::LOCK_POLL_INTERVAL;
+use crate::txn::locks::write_admission;
+use crate::txn::open_transactions::validated_entry;
+use crate::wait::{self, respond_when_committed};
+
+/// How long a prepare waits for write admission, such as a large transaction's table locks. The
+/// wait is bounded because the lock holder may be waiting for this transaction on another replica
+/// set.
+const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Prepares a transaction and responds with a yes vote. The vote waits until the prepare entry is
+/// committed, unless this primary participant has yet to decide.
+pub async fn prepare(
+    instance: &InstanceHandle,
+    progress: TransactionProgress,
+    primary: GroupId,
+    offer: Option<&OneRoundOffer>,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    if instance.borrow_mut().touch_prepared(progress.id) {
+        let index = instance.borrow().replicas.last_uncommitted_index();
+        return vote(instance, progress.id, index, true).await;
+    }
+    if needs_several_entries(&instance.borrow(), progress.id) {
+        return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
+    }
+    let mut waited = false;
+    loop {
+        let waiting = wait_until_may_prepare(instance, progress.id, primary, offer, interrupt);
+        if let Err(error) = waiting.await {
+            return ResponseKind::Failed(error);
+        }
+        let prepared = instance.borrow_mut().try_prepare(progress, primary, offer);
+        let error = match prepared {
+            Ok((index, has_read)) => {
+                // The primary's decision cannot commit before its prepare entry does.
+                let will_decide = primary == instance.borrow().replicas.own_group()
+                    && instance.borrow().replicas.final_vote(progress.id).is_none();
+                return vote(instance, progress.id, index.filter(|_| !will_decide), has_read).await;
+            }
+            Err(error) => error,
+        };
+        let is_reclaiming =
+            error.state == SqlState::OutOfMemory && instance.borrow().is_reclaiming_memory();
+        if waited || !is_reclaiming {
+            return ResponseKind::Failed(error);
+        }
+        waited = true;
+        let wanted = {
+            let state = instance.borrow();
+            let writes = state.transactions.writes_of(progress.id);
+            writes.map(|writes| Store::memory_for(&writes.newest_writes()))
+        };
+        wait::pause(instance).await;
+        if let Some(wanted) = wanted
+            && let Err(error) = wait_for_memory(instance, wanted, interrupt).await
+        {
+            return ResponseKind::Failed(error);
+        }
+    }
+}
+
+/// Returns the yes vote for the prepared transaction `id` once the log is committed up to `index`.
+async fn vote(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    index: Option<LogIndex>,
+    has_read: bool,
+) -> ResponseKind {
+    let timestamp = instance.borrow().replicas.final_vote(id).map(|vote| vote.timestamp);
+    let Some(timestamp) = timestamp else {
+        let vote = conditional_vote(&instance.borrow(), id, has_read);
+        return respond_when_committed(instance, index, vote).await;
+    };
+    match respond_when_committed(instance, index, ResponseKind::FinalVote(timestamp)).await {
+        // The caller would take that for a request that was never executed, and might abort.
+        ResponseKind::NotLeader(_) => ResponseKind::Failed(outcome_unknown()),
+        vote => vote,
+    }
+}
+
+/// Returns the vote for the prepared transaction `id` if it is not final.
+fn conditional_vote(state: &State, id: TransactionId, has_read: bool) -> ResponseKind {
+    let changes = state.replicas.shard.as_ref().map_or(0, |shard| shard.prepared_changes(id));
+    let clock = state.current_stamp();
+    if changes == 0 || state.replicas.cluster_format() >= FormatVersion(4) {
+        return ResponseKind::Prepared { has_read, clock, changes };
+    }
+    // Format 3 cannot report the changes, so guess that the other participants have few.
+    let clock = Timestamp(clock.0 + room_for(changes + FINAL_VOTE_CHANGES_MAX));
+    ResponseKind::Prepared { has_read, clock, changes: 0 }
+}
+
+/// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
+/// and no [global snapshot](crate::txn::snapshots::global_snapshot) holds it back.
+///
+/// # Errors
+/// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
+/// replica set.
+async fn wait_until_may_prepare(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    primary: GroupId,
+    offer: Option<&OneRoundOffer>,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let deadline = instance.borrow().env.now.mono + PREPARE_WAIT_TIMEOUT;
+    let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
+    let has_to_wait = |state: &State| {
+        state.admission().is_commit_locked_out(id)
+            || state.admission().is_log_full()
+            || deciders.iter().any(|group| state.admission().has_freeze_without(*group))
+    };
+    let is_primary = primary == instance.borrow().replicas.own_group();
+    loop {
+        if is_primary {
+            write_admission::wait_until_thawed(instance).await;
+        }
+        if !has_to_wait(&instance.borrow()) {
+            return Ok(());
+        }
+        interrupt.check()?;
+        if instance.borrow().env.now.mono >= deadline {
+            return Err(suspected_deadlock());
+        }
+        wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
+    }
+}
+
+async fn prepare_large(
+    instance: &InstanceHandle,
+    progress: TransactionProgress,
+    primary: GroupId,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let prepared = match lock_and_collect_writes(instance, progress, interrupt).await {
+        Ok((commit, writes)) => commit.prepare(writes, progress.id, primary).await,
+        Err(end) => Err(end),
+    };
+    match prepared {
+        Ok(index) => vote(instance, progress.id, Some(index), true).await,
+        Err(LargeCommitError::Failed(error)) => ResponseKind::Failed(error),
+        Err(_) => ResponseKind::NotLeader(None),
+    }
+}
+
+/// Reports, as the primary participant, whether the transaction `id` committed: its stamp if it
+/// did, and an error otherwise. An undecided transaction is aborted first (presumed abort), unless
+/// all of its votes are final.
+pub async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
+    let own_vote = instance.borrow().replicas.final_vote(id).cloned();
+    if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().replicas.is_recovered_commit(id))
+    {
+        let outcome = one_round::recover(instance, id, own_vote).await;
+        let state = &mut *instance.borrow_mut();
+        let is_known = match outcome {
+            RecoveredOutcome::Committed(stamp) => {
+                state.apply_outcome(id, Some(stamp), false).is_ok()
+            }
+            RecoveredOutcome::Aborted => true,
+            RecoveredOutcome::InDoubt => false,
+        };
+        if !is_known || !state.is_shard_leader() {
+            return ResponseKind::NotLeader(
+                state.rpc.presumed_leader(&state.replicas, state.replicas.own_group()),
+            );
+        }
+    }
+    let resolved = {
+        let state = &mut *instance.borrow_mut();
+        let record =
+            state.replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
+        match record {
+            _ if state.replicas.is_recovered_commit(id) => {
+                return ResponseKind::Stamp(state.current_stamp());
+            }
+            Some(TwoPhaseRecord::Committed { .. }) => Ok(state.replicas.last_uncommitted_index()),
+            Some(TwoPhaseRecord::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
+                return ResponseKind::Stamp(state.current_stamp());
+            }
+            Some(TwoPhaseRecord::Prepared(_)) => {
+                basalt_runtime::sometimes!("transaction: presumed abort by the primary");
+                let aborted = state.end_transaction(id, PreparedOutcome::Abort);
+                if let (Ok(Some(index)), Some(shard)) = (&aborted, &mut state.replicas.shard) {
+                    shard.last_presumed_abort = *index;
+                }
+                aborted
+            }
+            None => {
+                // Discard its state so that it can no longer prepare here. Respond only once the
+                // log is committed, because an uncommitted abort could be overwritten and the next
+                // leader could still commit the transaction.
+                state.transactions.close(id);
+                Ok(state.replicas.last_uncommitted_index())
+            }
+        }
+    };
+    match resolved {
+        Ok(index) => {
+            let decision = report_decision(&instance.borrow().replicas, id);
+            respond_when_committed(instance, index, decision).await
+        }
+        Err(_) => ResponseKind::NotLeader(None),
+    }
+}
+
+/// Returns the stamp with which this primary participant has committed the transaction `id`, or an
+/// error if it has not.
+pub fn report_decision(replicas: &Replicas, id: TransactionId) -> ResponseKind {
+    match replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
+        Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
+        _ => ResponseKind::Failed(transaction_lost()),
+    }
+}
+
+impl State {
+    /// Validates a transaction's reads, and checks that its buffered writes are still in owned
+    /// buckets.
+    ///
+    /// # Errors
+    /// The errors of [`State::check_valid`].
+    pub fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        let (transactions, shard) = self.transactions_and_shard()?;
+        if progress.is_read_committed {
+            return transactions.validate_statement(shard, progress);
+        }
+        // A prepared transaction needs no check, because its buckets cannot migrate until it is
+        // resolved.
+        let is_prepared = shard.ledger.transaction(progress.id).is_some();
+        if !is_prepared && !transactions.owns_written_buckets(shard, progress.id) {
+            return Err(read_conflict());
+        }
+        let validated = transactions.validate(shard, progress).map(drop);
+        if validated.is_ok() {
+            transactions.advance_snapshot(shard, progress.id);
+        }
+        validated.map_err(|error| match transactions.validity(shard, progress.id) {
+            ReadValidity::StatementOutdated => {
+                with_conflict_of(SqlError::statement_outdated(), error)
+            }
+            ReadValidity::Valid if transactions.is_only_statement_in_doubt(shard, progress.id) => {
+                with_conflict_of(SqlError::statement_outdated(), error)
+            }
+            ReadValidity::Valid | ReadValidity::Invalidated => error,
+        })
+    }
+
+    /// Checks that none of a serializable transaction's reads has been overwritten. A statement at
+    /// READ COMMITTED instead collects all its locks first, and is validated afterward.
+    ///
+    /// # Errors
+    /// [`SqlError::statement_outdated`] if restarting the current statement is enough, and
+    /// otherwise `40001`.
+    pub(in crate::txn) fn check_valid(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        if progress.is_read_committed {
+            return Ok(());
+        }
+        let (transactions, shard) = self.transactions_and_shard()?;
+        match transactions.validity(shard, progress.id) {
+            ReadValidity::Valid => Ok(()),
+            // A global snapshot does not advance, so a retry on it would read the same versions.
+            ReadValidity::StatementOutdated if !progress.has_global_snapshot => {
+                Err(SqlError::statement_outdated())
+            }
+            ReadValidity::StatementOutdated | ReadValidity::Invalidated => {
+                Err(transactions.explain_conflict(shard, progress.id))
+            }
+        }
+    }
+
+    /// Returns whether this replica set already has a two-phase commit record for the transaction
+    /// `id`, and if so resets its in-doubt timer. A coordinator repeats a prepare after a lost
+    /// response, or as a keepalive.
+    fn touch_prepared(&mut self, id: TransactionId) -> bool {
+        let is_known = self
+            .replicas
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.ledger.transaction(id).is_some());
+        let now = self.env.now.mono;
+        if is_known && let Some(leader) = self.replicas.current_leader_state_mut() {
+            leader.two_phase.last_contact.insert(id, now);
+        }
+        is_known
+    }
+
+    /// Validates a transaction and appends its prepare entry. Returns the index to wait for, and
+    /// whether the transaction read or locked rows that it did not write.
+    fn try_prepare(
+        &mut self,
+        progress: TransactionProgress,
+        primary: GroupId,
+        offer: Option<&OneRoundOffer>,
+    ) -> SqlResult<(Option<LogIndex>, bool)> {
+        let id = progress.id;
+        if self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some())
+        {
+            // This is a retry after a lost response.
+            return Ok((self.replicas.last_uncommitted_index(), true));
+        }
+        if !self.replicas.has_buckets() {
+            // A replica set without buckets may be about to be removed.
+            return Err(transaction_lost());
+        }
+        let LoggedWrites { writes, history } =
+            validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
+        self.admit(Store::memory_for(&writes))?;
+        self.disk_space.check(&self.env, &self.replicas, &writes)?;
+        let has_read = depends_on_other_rows(&self.transactions, id, &writes);
+        let offer =
+            offer.filter(|offer| !has_read && !self.replicas.has_newer_catalog(offer.catalog));
+        let writers = offer.map(|offer| offer.writers.clone());
+        let now = self.env.now;
+        let shard = self
+            .replicas
+            .shard
+            .as_mut()
+            .filter(|shard| shard.may_serve(now))
+            .ok_or_else(transaction_lost)?;
+        basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
+        let index = shard.prepare(now, id, primary, writers, writes, history);
+        Ok((Some(index.map_err(|_| transaction_lost())?), has_read))
+    }
+
+    /// Appends the entry with the `outcome` of the transaction `id`, and wakes its waiters. Returns
+    /// the log index that must commit before the response is sent.
+    fn end_transaction(
+        &mut self,
+        id: TransactionId,
+        outcome: PreparedOutcome,
+    ) -> SqlResult<Option<LogIndex>> {
+        let now = self.env.now;
+        let shard = self
+            .replicas
+            .shard
+            .as_mut()
+            .filter(|shard| shard.may_serve(now))
+            .ok_or_else(transaction_lost)?;
+        let Some(TwoPhaseRecord::Prepared(prepared)) = shard.ledger.transaction(id) else {
+            panic!("transaction {id:?} ends without being prepared");
+        };
+        let is_primary = prepared.primary == shard.group.id();
+        let (late, keeps_decision) = match &outcome {
+            PreparedOutcome::Abort => (None, false),
+            PreparedOutcome::Decide { .. } => {
+                assert!(is_primary, "transaction {id:?} is decided by another replica set");
+                (None, true)
+            }
+            PreparedOutcome::Commit { stamp, others } => {
+                (Some((prepared.clone(), *stamp)), is_primary || !others.is_empty())
+            }
+        };
+        let index = shard.end_prepared(now, id, outcome).map_err(|_| transaction_lost())?;
+        if let Some((prepared, stamp)) = late {
+            self.transactions.note_commit(&prepared, stamp, shard.clock.last());
+        }
+        // Without a record the transaction is presumed to have aborted, so a commit must keep one
+        // for as long as another participant may ask.
+        let record = shard.ledger.transaction(id);
+        let is_committed = record.map(|record| matches!(record, TwoPhaseRecord::Committed { .. }));
+        assert_eq!(
+            is_committed,
+            keeps_decision.then_some(true),
+            "the record of {id:?} after its end"
+        );
+        self.transactions.close(id);
+        let leader = self.replicas.current_leader_state_mut();
+        let two_phase = &mut leader.expect("a serving leader has the state of its term").two_phase;
+        if keeps_decision {
+            two_phase.decisions.enqueue(now.mono, id);
+        }
+        for (_, pending) in two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
+            pending.resolve(());
+        }
+        Ok(Some(index))
+    }
+
+    /// Commits the prepared transaction `id` as its primary participant, with a stamp after
+    /// `clock`. Returns the log index to wait for.
+    pub fn decide_prepared(
+        &mut self,
+        id: TransactionId,
+        others: Vec<GroupId>,
+        clock: Timestamp,
+    ) -> SqlResult<Option<LogIndex>> {
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+        match shard.ledger.transaction(id) {
+            Some(TwoPhaseRecord::Prepared(prepared)) if prepared.primary != shard.group.id() => {
+                Err(SqlError::internal("only the primary participant can decide a transaction"))
+            }
+            Some(TwoPhaseRecord::Prepared(_)) => {
+                self.end_transaction(id, PreparedOutcome::Decide { clock, others })
+            }
+            // The transaction was already committed or aborted, possibly by an entry that is not
+            // committed yet.
+            Some(TwoPhaseRecord::Committed { .. }) | None => {
+                Ok(self.replicas.last_uncommitted_index())
+            }
+        }
+    }
+
+    /// Commits the transaction `id` with the stamp `commit`, or aborts it for `None` (phase two).
+    /// `is_early` means that the primary may not have logged the commit. Returns the log index to
+    /// wait for.
+    pub fn apply_outcome(
+        &mut self,
+        id: TransactionId,
+        commit: Option<Timestamp>,
+        is_early: bool,
+    ) -> SqlResult<Option<LogIndex>> {
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+        match shard.ledger.transaction(id) {
+            Some(TwoPhaseRecord::Prepared(prepared)) => {
+                let mut others = Vec::new();
+                if prepared.primary == self.replicas.own_group() {
+                    others.extend(prepared.deciders().iter().filter(|of| **of != prepared.primary));
+                } else if is_early {
+                    others.push(prepared.primary);
+                }
+                let outcome = commit.map_or(PreparedOutcome::Abort, |stamp| {
+                    PreparedOutcome::Commit { stamp, others }
+                });
+                self.end_transaction(id, outcome)
+            }
+            _ => {
+                self.transactions.close(id);
+                Ok(self.replicas.last_uncommitted_index())
+            }
+        }
+    }
+}
+
+/// Returns the `40P01` error for a lock timeout that may be a distributed deadlock.
+fn suspected_deadlock() -> SqlError {
+    SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
+        .with_detail("A distributed transaction waited too long for a table lock.")
+        .with_hint("Retry the transaction.")
+}
