@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::config::Config;
 use crate::inspect::describe_cluster;
+use crate::membership::message::DiagnosisScope;
 use crate::message::DescribeFormat;
-use crate::message::membership::DiagnosisScope;
 use crate::monitor::activity;
 use crate::state::InstanceHandle;
 use crate::{outbound, wait};

@@ -15,12 +15,12 @@ use basalt_cluster::governor::{HomeSpread, ObservedGroup};
 use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
+use crate::membership::state::discovery::unreachable_leader;
 use crate::membership::upgrade::has_registered_release;
 use crate::message::{Body, DescribeFormat, RequestKind, ResponseKind};
 use crate::monitor::{activity, health};
 use crate::phase::Phase;
 use crate::rpc::client;
-use crate::state::membership::discovery::unreachable_leader;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 

@@ -31,10 +31,10 @@ use crate::clients::assignment::ProcessClients;
 use crate::config::Config;
 use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
+use crate::membership::message::Control;
 use crate::membership::{
     admit, controls, duplicates, instance_startup, peer_file_update, shutdown, upgrade,
 };
-use crate::message::membership::Control;
 use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::monitor::health;
 use crate::phase::Phase;

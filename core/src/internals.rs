@@ -3,29 +3,35 @@
 //! Those tests are a separate target, because unit tests would compile the whole crate once more.
 
 use crate::Instance;
+pub use crate::advisory::message::{
+    AdvisoryRequest, Claim, ClaimReport, Incarnation, Registration,
+};
 pub use crate::atomic_file::FileFraming;
 pub use crate::backup_service::applier::Converter;
 pub use crate::backup_service::importer::has_outdated_keys;
 pub use crate::backup_service::stream::{Row, Rows, Shape};
+pub use crate::ddl::message::{DraftRequest, SequenceOperation, SequenceRequest};
 pub use crate::deadline::{LeaderDeadline, WaitAllowance};
 pub use crate::errors::outcome_unknown;
-pub use crate::message::advisory::{
-    AdvisoryRequest, Claim, ClaimReport, Incarnation, Registration,
-};
-pub use crate::message::ddl::{DraftRequest, SequenceOperation, SequenceRequest};
-pub use crate::message::feed::FeedRequest;
-pub use crate::message::fragment::FragmentResponse;
-pub use crate::message::txn::{ApplyBatch, OnLockConflict, OneRoundOffer};
-pub use crate::message::verify::VerifyRequest;
+pub use crate::feed::message::FeedRequest;
 pub use crate::metrics::MetricsCollector;
+pub use crate::query::message::FragmentResponse;
 pub use crate::security::logins::salt_secret;
 use crate::state::InstanceHandle;
 pub use crate::timers::{SWEEP_MIN_TIMERS, Timers};
+pub use crate::txn::message::{ApplyBatch, OnLockConflict, OneRoundOffer};
+pub use crate::verify::message::VerifyRequest;
 
 impl Instance {
     /// Returns the state that the instance's tasks share.
     pub fn state(&self) -> &InstanceHandle {
         &self.state
+    }
+}
+
+pub mod security {
+    pub mod state {
+        pub use crate::security::state::*;
     }
 }
 
@@ -38,6 +44,6 @@ macro_rules! expose {
 }
 
 expose! {
-    cluster_clock cold disk_space dispatch engine identity membership phase readiness rebalance
-    replicas replication rpc state transport txn verify wait
+    advisory cluster_clock cold disk_space dispatch engine follower governor identity membership
+    monitor phase readiness rebalance replicas replication rpc state transport txn verify wait
 }

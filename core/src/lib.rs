@@ -120,8 +120,8 @@ pub use basalt_types as types;
 
 pub use crate::backup_service::stream::Message as StreamMessage;
 pub use crate::clients::assignment::ProcessClients;
+pub use crate::membership::message::{Control, DiagnosisScope, MoveSubject};
 pub use crate::message::Msg;
-pub use crate::message::membership::{Control, DiagnosisScope, MoveSubject};
 pub use config::{ColdLimits, Config, Limits, Times};
 pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
 pub use instance::Instance;

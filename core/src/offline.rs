@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::atomic_file;
 use crate::identity::{self, Identity};
 use crate::membership::shutdown_file;
-use crate::state::membership::peer_file;
+use crate::membership::state::peer_file;
 
 /// The reason that an operation on a data directory has failed, in words for the operator.
 #[derive(Debug, PartialEq, Eq)]

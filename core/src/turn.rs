@@ -18,12 +18,12 @@ use basalt_runtime::{Effect, Mono, StopReason};
 use basalt_shard::ShardReplica;
 
 use super::state::State;
+use crate::advisory::state::lock_table::AdvisoryTable;
 use crate::housekeeping::{GroupView, HousekeepingView};
 use crate::phase::Phase;
 use crate::replicas::bucket_map::BucketMap;
 use crate::replicas::leader::LeaderState;
 use crate::replicas::ring_replica::RingReplica;
-use crate::state::advisory::lock_table::AdvisoryTable;
 use crate::txn::commit::large_commit::abort_orphaned_intents;
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,

@@ -4,7 +4,7 @@ use basalt_base::DatabaseId;
 use basalt_types::Datum;
 use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
-use crate::state::advisory::held_locks::LockScope;
+use super::state::held_locks::LockScope;
 
 /// A call of an advisory lock function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,19 +36,19 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, LockReleaseScope};
 use basalt_types::lock_tag::AdvisoryLock;
 
+use super::message::{AdvisoryRequest, Claim, Incarnation, Registration};
+use super::state::AdvisoryState;
+use super::state::held_locks::LockScope;
+use super::state::lock_table::{AcquireResult, AdvisoryTable};
+use crate::clients::state::Clients;
 use crate::env::Env;
 use crate::errors::no_leader;
-use crate::message::advisory::{AdvisoryRequest, Claim, Incarnation, Registration};
 use crate::message::{RequestKind, ResponseKind};
 use crate::monitor::activity;
 use crate::replicas::Replicas;
 use crate::rpc::broadcast::broadcast;
 use crate::rpc::client;
 use crate::state::InstanceHandle;
-use crate::state::advisory::AdvisoryState;
-use crate::state::advisory::held_locks::LockScope;
-use crate::state::advisory::lock_table::{AcquireResult, AdvisoryTable};
-use crate::state::clients::Clients;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
@@ -357,7 +357,7 @@ impl AdvisoryState {
         Incarnation { instance: env.instance_id(), number: self.claims.incarnation }
     }
 
-    fn own_claims(&mut self, env: &mut Env) -> crate::message::advisory::ClaimReport {
+    fn own_claims(&mut self, env: &mut Env) -> super::message::ClaimReport {
         let incarnation = self.incarnation(env);
         self.claims.report(incarnation.instance)
     }

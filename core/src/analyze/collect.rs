@@ -15,11 +15,11 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::sample::{SampleScope, key_prefixes, sample_table};
+use super::state::SampleOrigin;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::client::call_leader;
 use crate::state::InstanceHandle;
-use crate::state::analyze::SampleOrigin;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;

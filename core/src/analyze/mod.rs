@@ -10,3 +10,4 @@
 pub mod collect;
 pub mod refresh;
 mod sample;
+pub mod state;

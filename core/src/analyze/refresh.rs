@@ -12,10 +12,10 @@ use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::{TableDef, TableRef};
 
 use super::collect::{PEER_TIMEOUT, analyze_table, count_keys, may_be_skewed};
+use super::state::{SampleOrigin, StoredRelation, estimate_size};
 use crate::message::RequestKind;
 use crate::rpc::broadcast;
 use crate::rpc::client::call_leader;
-use crate::state::analyze::{SampleOrigin, StoredRelation, estimate_size};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;

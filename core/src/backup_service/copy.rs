@@ -22,11 +22,11 @@ use basalt_types::schema::TableRef;
 
 use super::stream::{Message, Row, Rows, Shape};
 use crate::cold::page_scan::read_page;
+use crate::feed::message::{BucketRanges, CopiedRows, CopyPosition, FeedRequest};
 use crate::feed::position::group_end;
 use crate::feed::slots::call;
 use crate::feed::source::scan_copy;
 use crate::message::ResponseKind;
-use crate::message::feed::{BucketRanges, CopiedRows, CopyPosition, FeedRequest};
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::{InstanceHandle, State};
 use crate::txn::reads::follower_read_index::catch_up_strictly;

@@ -31,12 +31,12 @@ use super::copy::{
 };
 use super::share::ShareTask;
 use super::stream::{Message, Row, Rows, Shape};
+use crate::feed::message::FeedRequest;
 use crate::feed::position::Position;
 use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
 use crate::feed::slots::{IfActive, SlotClient, call, with_ring};
 use crate::feed::span::{self, Span};
 use crate::message::ResponseKind;
-use crate::message::feed::FeedRequest;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -15,11 +15,11 @@ use basalt_shard::write_buffer::size_of_write;
 
 use super::copy::{batch_bytes, check_batch_size};
 use super::stream::{Message, Row, Rows, Shape};
+use crate::feed::message::FeedRequest;
 use crate::feed::reader::is_permanent;
 use crate::feed::slots::{call, sync_with_ring, with_ring};
 use crate::feed::span::{SpanCursor, SpanShare, UnreadRecords};
 use crate::message::ResponseKind;
-use crate::message::feed::FeedRequest;
 use crate::state::InstanceHandle;
 
 /// The unread part of a share.

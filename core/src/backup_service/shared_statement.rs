@@ -26,14 +26,14 @@ use basalt_shard::write_buffer::size_of_write;
 use basalt_types::RowWrite;
 
 use super::applier::{WAITER, keep_last_writes};
-use crate::message::feed::FeedRequest;
-use crate::message::txn::{ApplyBatch, OnLockConflict};
+use crate::feed::message::FeedRequest;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::commit::large_commit::entry_batch_len;
 use crate::txn::locks::table_owners::Owners;
+use crate::txn::message::{ApplyBatch, OnLockConflict};
 use crate::txn::remote::apply::apply;
 use crate::wait;
 

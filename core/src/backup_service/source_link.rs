@@ -21,8 +21,8 @@ use basalt_subscriber::{SubscriberEngine, cluster_source};
 use uuid::Uuid;
 
 use crate::feed::slots::with_ring;
+use crate::publisher::state::SourceConnection;
 use crate::state::InstanceHandle;
-use crate::state::logical::SourceConnection;
 use crate::wait::{self, with_timeout};
 
 /// How long the source may take to respond, which is PostgreSQL's `wal_receiver_timeout`.

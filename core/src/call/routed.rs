@@ -5,7 +5,7 @@
 //!
 //! - A procedure's `basalt.route_by` names the row that it works on.
 //! - Earlier executions have shown that the database's home, or the hash of an argument,
-//!   [predicts](crate::state::query::delegation) the replica set.
+//!   [predicts](crate::query::state::delegation) the replica set.
 //!
 //! The statement is a [forwarded write](crate::txn::commit::forwarded_write): its result is logged with its
 //! rows, and so survives a lost response. That works only for a commit on one replica set. If it
@@ -39,7 +39,7 @@ use crate::errors::{no_leader, outcome_unknown};
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::query::distributed::deferred_fk;
 use crate::query::forward::forwarded_session::ResolvedStatement;
-use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor};
+use crate::query::state::delegation::{ARGUMENTS_MAX, Predictor};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::commit::definitions::validate_definitions;

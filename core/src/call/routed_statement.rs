@@ -20,9 +20,9 @@ use crate::message::ForwardedStatement;
 use crate::query::forward;
 use crate::query::forward::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
+use crate::query::state::delegation::StatementKey;
 use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
-use crate::state::query::delegation::StatementKey;
 
 /// The maximum size of the rows of a routed statement, in bytes. One that has more is sent back.
 const RESULT_BYTES_MAX: usize = 256 << 10;

@@ -2,6 +2,7 @@
 //! sessions.
 
 pub mod assignment;
+pub mod state;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,13 +13,13 @@ use basalt_runtime::{ConnKind, Effect};
 use basalt_session::{SessionLimits, Sessions};
 use bytes::Bytes;
 
+use self::state::{Clients, RejectedClient};
 use super::state::{InstanceHandle, State};
 use crate::engine::InstanceEngine;
 use crate::env::Env;
 use crate::monitor::signals;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
-use crate::state::clients::{Clients, RejectedClient};
 
 /// The maximum number of rejected connections that wait for a startup message. Further connections
 /// get their error immediately.

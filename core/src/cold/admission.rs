@@ -17,11 +17,11 @@ use std::time::Duration;
 use basalt_base::{GroupId, TableId};
 use basalt_runtime::memory::MemoryUse;
 
+use super::state::{ColdState, RUNS_BEFORE_COMPACTION};
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::replicas::Replicas;
 use crate::state::State;
-use crate::state::cold::{ColdState, RUNS_BEFORE_COMPACTION};
-use crate::state::memory::MemoryState;
 
 /// The backlog at which writes stop, in the unit of [`share`].
 pub const FULL: u64 = 1_000;

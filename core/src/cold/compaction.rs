@@ -11,13 +11,13 @@ use basalt_storage::cold::TreeCompaction;
 use basalt_storage::lsm::{LsmError, Merge, Tree};
 
 use super::admission::{FULL, are_cold_buffers_full, share};
+use super::state::{ColdState, RUNS_BEFORE_COMPACTION};
 use crate::disk_space::log_reserve;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::state::cold::{ColdState, RUNS_BEFORE_COMPACTION};
-use crate::state::disk_space::DiskSpace;
 use crate::wait;
 
 /// The delay before a failed flush or compaction is tried again.

@@ -12,13 +12,13 @@ use basalt_storage::{AsOf, Store};
 
 use super::admission::share;
 use super::compaction::{self, RETRY_DELAY, next_slice};
+use super::state::ColdState;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::state::cold::ColdState;
-use crate::state::disk_space::DiskSpace;
-use crate::state::memory::MemoryState;
 use crate::wait;
 
 /// The delay after a round that freed nothing, and between checks of a blocked eviction.

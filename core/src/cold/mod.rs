@@ -15,7 +15,9 @@
 pub mod admission;
 pub mod compaction;
 pub mod flush;
+pub(crate) mod message;
 pub mod page_scan;
 pub mod read;
 pub mod spill;
+pub mod state;
 pub mod statistics;

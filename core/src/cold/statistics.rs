@@ -4,10 +4,10 @@ use basalt_base::BucketId;
 use basalt_cluster::activity::ColdStatistics;
 use basalt_types::schema::TableRef;
 
+use super::state::ColdState;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
 use crate::replicas::Replicas;
-use crate::state::cold::ColdState;
-use crate::state::disk_space::DiskSpace;
 
 impl ColdState {
     /// Returns this instance's statistics, or `None` if it has neither buckets of a cold table nor

@@ -29,9 +29,9 @@ use basalt_types::write_block::{BlockBuilder, WriteBlock};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
+use super::message::Installation;
 use super::validation::read_separately;
 use crate::fiber::FiberConfig;
-use crate::message::ddl::Installation;
 use crate::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };

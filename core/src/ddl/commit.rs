@@ -22,9 +22,9 @@ use basalt_session::audit::AuditOutcome;
 use basalt_session::{Interrupt, Transaction};
 
 use super::deferred_keys;
+use super::message::DraftRequest;
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
-use crate::message::ddl::DraftRequest;
 use crate::message::{RequestKind, ResponseKind};
 use crate::query::distributed::deferred_fk;
 use crate::readiness;

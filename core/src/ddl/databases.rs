@@ -31,8 +31,8 @@ use basalt_types::{Array, Datum, Record, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::backfill::{RowAccess, fill_from};
+use super::message::SequenceOperation;
 use crate::message::Signal;
-use crate::message::ddl::SequenceOperation;
 use crate::monitor::activity::collect_from_all;
 use crate::monitor::signals::{self, check_may_signal};
 use crate::rpc::broadcast;

@@ -28,14 +28,14 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowRef, RowWrite};
 
+use super::message::{
+    DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation,
+};
 use crate::cold::read::find_existing;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
 use crate::memory::{wait_for_memory, with_size_hint};
 use crate::message::ResponseKind;
-use crate::message::ddl::{
-    DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation,
-};
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::txn::history::HistoryScope;

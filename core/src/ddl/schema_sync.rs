@@ -8,7 +8,7 @@ use basalt_cluster::RingState;
 use basalt_runtime::Mono;
 use basalt_shard::ShardReplica;
 
-use crate::message::ddl::DraftRequest;
+use super::message::DraftRequest;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
 use crate::state::{InstanceHandle, State};

@@ -35,10 +35,10 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::backfill::RowAccess;
+use super::message::SequenceOperation;
 use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
 use crate::errors::{no_leader, starting};
-use crate::message::ddl::SequenceOperation;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;

@@ -16,7 +16,7 @@ use basalt_session::{Call, LockWait};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 
-use crate::message::ddl::DraftRequest;
+use super::message::DraftRequest;
 use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::locks::table_admission::lock_timeout;
 use crate::txn::locks::table_owners::Owners;

@@ -4,9 +4,9 @@ use basalt_session::Interrupt;
 
 use crate::backup_service::{helpers, loader, shared_statement};
 use crate::engine::subscriptions;
+use crate::feed::message::FeedRequest;
 use crate::feed::source;
 use crate::message::ResponseKind;
-use crate::message::feed::FeedRequest;
 use crate::state::InstanceHandle;
 
 /// Executes `request` on a replica set's leader.

@@ -24,7 +24,7 @@ use basalt_shard::transactions::{Transactions, transaction_lost};
 
 use super::shard;
 use crate::cold::read::unless_disk_stalls;
-use crate::message::follower::{FollowerRequest, SnapshotPosition};
+use crate::follower::message::{FollowerRequest, SnapshotPosition};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::query::local::on_follower::check_opened_by;
 use crate::replicas::Replicas;

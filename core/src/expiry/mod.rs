@@ -15,6 +15,7 @@
 
 mod delete;
 mod scan;
+pub mod state;
 mod task;
 
 use std::cell::RefCell;
@@ -33,11 +34,11 @@ use basalt_types::schema::{TableDef, TableRef};
 
 use self::delete::Deleter;
 use self::scan::ExpiryScan;
+use self::state::{Pass, TableExpiry};
 use self::task::{STATEMENT_TIMEOUT, Task};
 use crate::engine::InstanceEngine;
 use crate::monitor::activity::collect_from_all;
 use crate::phase::Phase;
-use crate::state::expiry::{Pass, TableExpiry};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

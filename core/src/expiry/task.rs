@@ -7,8 +7,8 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, InterruptReason};
 
+use super::state::TableExpiry;
 use crate::state::InstanceHandle;
-use crate::state::expiry::TableExpiry;
 
 /// The time after which a statement is canceled, such as one whose trigger does not return.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use basalt_base::{GroupId, LogIndex, SqlResult};
 use basalt_shard::feed::{ChangePosition, RowChange, StagedChanges};
 
 use super::merge::ReadSlot;
-use crate::message::feed::{FeedRequest, decode_value};
+use super::message::{FeedRequest, decode_value};
 use crate::state::InstanceHandle;
 use crate::wait;
 

@@ -12,14 +12,14 @@ use basalt_shard::feed::{FeedChange, FeedRetention};
 use basalt_storage::cold::ColdWait;
 
 use super::source::change_feed;
+use super::state::FeedState;
 use crate::cluster_clock;
 use crate::cold;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::state::disk_space::DiskSpace;
-use crate::state::feed::FeedState;
 use crate::txn::remote::global_copies::announce;
 use crate::wait;
 

@@ -20,10 +20,10 @@ use basalt_cluster::catalog_history::CatalogChange;
 use basalt_cluster::slots::{SlotLease, slot_in_use, slot_lost};
 use basalt_shard::feed::{FeedRecord, RecordKey};
 
+use super::message::{FeedPage, FeedRequest, decode_value};
 use super::slots::{call, latest_stamp, sync_with_ring, with_ring};
 use super::span::{Division, GROUP_STAMPS, Span, Survey, end_before};
 use crate::message::ResponseKind;
-use crate::message::feed::{FeedPage, FeedRequest, decode_value};
 use crate::state::InstanceHandle;
 use crate::wait;
 

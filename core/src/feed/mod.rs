@@ -27,9 +27,11 @@
 mod change_merge;
 pub mod maintenance;
 pub mod merge;
+pub(crate) mod message;
 pub mod reader;
 pub mod slots;
 pub mod source;
 pub mod span;
+pub mod state;
 
 pub use basalt_cluster::feed_position as position;

@@ -32,8 +32,8 @@ use super::merge::{Committed, Merge, Pace, ReadSlot, is_temporary};
 use super::position::{Position, group_end};
 use super::slots::{IfActive, SlotClient, with_ring};
 use super::span::Span;
+use super::state::Lease;
 use crate::state::InstanceHandle;
-use crate::state::feed::Lease;
 use crate::wait;
 
 /// The changes that a reader returns.

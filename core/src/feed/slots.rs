@@ -11,16 +11,16 @@ use basalt_cluster::{RingEntry, RingState};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::Transactions;
 
+use super::message::FeedRequest;
 use super::position::{Position, group_end};
+use super::state::{FeedState, Lease};
 use crate::env::Env;
 use crate::errors::{no_leader, starting};
-use crate::message::feed::FeedRequest;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::readiness;
 use crate::rpc::client::{call_instance, call_shard};
 use crate::rpc::propose::propose;
 use crate::state::InstanceHandle;
-use crate::state::feed::{FeedState, Lease};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::commit;
 use crate::txn::snapshots::global_snapshot;

@@ -14,11 +14,11 @@ use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::RowWrite;
 
+use super::message::{BucketRanges, CopiedRows, CopyPosition, FeedPage, FeedRequest};
 use super::span::Survey;
 use crate::cold::page_scan::{PageScan, read_page};
 use crate::env::Env;
 use crate::message::ResponseKind;
-use crate::message::feed::{BucketRanges, CopiedRows, CopyPosition, FeedPage, FeedRequest};
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, respond_when_committed};

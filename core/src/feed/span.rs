@@ -21,10 +21,10 @@ use basalt_shard::feed::{ChangePosition, FeedRecord, RecordKey, RowChange, Stage
 use basalt_shard::write_buffer::size_of_write;
 use bytes::Bytes;
 
+use super::message::{FeedPage, FeedRequest, decode_value};
 use super::position::group_end;
 use super::slots::call;
 use crate::message::ResponseKind;
-use crate::message::feed::{FeedPage, FeedRequest, decode_value};
 use crate::state::InstanceHandle;
 use crate::wait;
 

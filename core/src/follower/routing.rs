@@ -22,8 +22,10 @@ use basalt_session::follower_reads::{
 use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::transactions::{read_conflict, transaction_lost};
 
+use super::message::QuerySnapshot;
+use super::state::FollowerState;
+use super::state::selection::nearest_replicas;
 use crate::env::Env;
-use crate::message::follower::QuerySnapshot;
 use crate::message::{RequestKind, ResponseKind};
 use crate::query::forward;
 use crate::query::forward::forwarded_rows::Inbox;
@@ -35,8 +37,6 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::replicas::Replicas;
 use crate::rpc::client::call_follower;
 use crate::rpc::stream_reader::read_result;
-use crate::state::follower::FollowerState;
-use crate::state::follower::selection::nearest_replicas;
 use crate::state::{InstanceHandle, State};
 use crate::transport::state::RpcState;
 use crate::txn::reads::ring_reads::reads_ring_only;

@@ -14,11 +14,11 @@ use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
+use super::state::GovernorState;
 use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::rpc::client;
-use crate::state::governor::GovernorState;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;

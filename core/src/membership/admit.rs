@@ -6,12 +6,12 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
+use super::message::DIRECT_JOIN_TIMEOUT;
+use super::state::MembershipState;
 use crate::env::Env;
-use crate::message::membership::DIRECT_JOIN_TIMEOUT;
 use crate::message::{Body, Join, JoinReply};
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::ProposalOutcome;
-use crate::state::membership::MembershipState;
 use crate::state::{InstanceHandle, State};
 use crate::transport::state::RpcState;
 

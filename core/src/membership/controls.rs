@@ -9,9 +9,9 @@ use basalt_cluster::homes::{Home, REPLICASETS_SETTING};
 use basalt_cluster::{RingEntry, RingState};
 use basalt_runtime::Wall;
 
+use super::message::MoveSubject;
 use super::shutdown::apply_in_ring;
 use crate::feed::slots::{sync_with_ring, with_ring};
-use crate::message::membership::MoveSubject;
 use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
 use crate::state::InstanceHandle;

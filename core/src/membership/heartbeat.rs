@@ -11,6 +11,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
+use super::state::MembershipState;
 use crate::cluster_clock;
 use crate::env::Env;
 use crate::message::{Body, GroupReport, Report};
@@ -20,7 +21,6 @@ use crate::phase::Phase;
 use crate::rebalance::migration::handover_timeout;
 use crate::replicas::Replicas;
 use crate::state::State;
-use crate::state::membership::MembershipState;
 use crate::transport::relay_state::Interest;
 use crate::transport::state::RpcState;
 

@@ -39,17 +39,16 @@ use basalt_storage::wal::WAL_DIR;
 use uuid::Uuid;
 
 use super::boot_error::{BootError, unusable};
-use super::duplicates;
 use super::join::join;
 use super::peer_file_update::has_configured_peers;
 use super::recovery::start_groups;
-use super::upgrade;
+use super::state::peer_file::{self, PeerList};
+use super::{duplicates, upgrade};
 use crate::atomic_file;
 use crate::identity::{self, Identity};
 use crate::phase::Phase;
 use crate::readiness;
 use crate::state::InstanceHandle;
-use crate::state::membership::peer_file::{self, PeerList};
 use crate::wait::wait_wal_durable;
 
 /// The error for an instance that has lost its identity and must not bootstrap a new cluster.

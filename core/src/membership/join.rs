@@ -10,14 +10,14 @@ use basalt_runtime::{Lane, PeerAddr, StopReason};
 
 use super::boot_error::BootError;
 use super::peer_file_update::has_configured_peers;
+use super::state::MembershipState;
+use super::state::discovery::WARNING_PERIOD;
 use crate::config::Config;
 use crate::env::Env;
 use crate::identity::Identity;
 use crate::message::{Body, Join, JoinReply};
 use crate::phase::Phase;
 use crate::state::InstanceHandle;
-use crate::state::membership::MembershipState;
-use crate::state::membership::discovery::WARNING_PERIOD;
 
 /// The maximum number of unprocessed join replies to buffer.
 const JOIN_REPLIES_MAX: usize = 16;

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use super::state::MembershipState;
+use super::state::peer_file::{FILE, PeerList, has_quorum_without};
 use crate::atomic_file;
 use crate::env::Env;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::state::membership::MembershipState;
-use crate::state::membership::peer_file::{FILE, PeerList, has_quorum_without};
 
 /// Rewrites the `members` file, as part of housekeeping, if the cluster membership has changed.
 pub fn advance(instance: &InstanceHandle) {

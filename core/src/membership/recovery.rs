@@ -22,10 +22,10 @@ use super::shutdown_file;
 use crate::identity::Identity;
 use crate::replicas::ring_replica::RingReplica;
 use crate::replication::snapshot::file;
+use crate::replication::state::persist::{ORIGIN, from_log, meta_from_mark, origin};
+use crate::replication::state::snapshot::LoadedSnapshot;
+use crate::replication::state::witness::Witness;
 use crate::state::InstanceHandle;
-use crate::state::replication::persist::{ORIGIN, from_log, meta_from_mark, origin};
-use crate::state::replication::snapshot::LoadedSnapshot;
-use crate::state::replication::witness::Witness;
 
 /// The number of log entries that recovery loads into memory per turn.
 const ENTRIES_PER_TURN: usize = 4_096;

@@ -11,35 +11,27 @@
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
 //!
-//! Each subsystem's requests and responses are in the module of its name.
+//! Each subsystem's requests and responses are in its own module `message`.
 
-pub(crate) mod advisory;
 pub mod cancel_request;
 pub(crate) mod charged_session;
-pub(crate) mod cold;
-pub(crate) mod ddl;
-pub(crate) mod feed;
-pub(crate) mod follower;
-pub(crate) mod fragment;
-pub(crate) mod membership;
-pub(crate) mod quorum_loss;
 pub mod request;
 pub mod stream;
-pub(crate) mod txn;
-pub(crate) mod verify;
 
 pub use self::cancel_request::{Signal, SignalOutcome};
-pub use self::cold::ColdRequest;
-pub use self::follower::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-pub use self::membership::{Envelope, GroupReport, Hello, Join, JoinReply, ReplicaMemory, Report};
 pub use self::request::{
     BatchExecution, BootId, DescribeFormat, ForwardedBatch, ForwardedStatement, Request,
     RequestKind, Response, ResponseKind, StatementTemplate,
 };
-pub use self::txn::{
+pub use crate::cold::message::ColdRequest;
+pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
+pub use crate::membership::message::{
+    Envelope, GroupReport, Hello, Join, JoinReply, ReplicaMemory, Report,
+};
+pub use crate::txn::message::{
     Lookup, LookupKind, LookupResult, OutcomeNotice, ShardRequest, SnapshotCoverage, WaitingSession,
 };
-pub use self::verify::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
+pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
@@ -109,7 +101,7 @@ pub enum Body {
     /// An operator's request to change the weight or the leader of a replica set.
     Control {
         request: u64,
-        command: membership::Control,
+        command: crate::membership::message::Control,
     },
     /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan with
     /// the given ID.

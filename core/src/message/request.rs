@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::ddl::{DraftRequest, DraftStatus};
-use super::quorum_loss::{ForceRequest, InstanceFacts};
+use crate::ddl::message::{DraftRequest, DraftStatus};
+use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, Timestamp,
@@ -20,16 +20,16 @@ use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 use bytes::Bytes;
 
-use super::advisory::{AdvisoryRequest, ClaimReport, Registration};
 use super::cancel_request::{Signal, SignalOutcome};
-use super::cold::ColdRequest;
-use super::feed::{CopiedRows, FeedPage};
-use super::follower::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-use super::fragment::FragmentResponse;
-use super::membership::{read_pair, write_pair};
 use super::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
-use super::txn::{LookupResult, ShardRequest};
-use super::verify::{VerifyRequest, VerifyResponse};
+use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
+use crate::cold::message::ColdRequest;
+use crate::feed::message::{CopiedRows, FeedPage};
+use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
+use crate::membership::message::{read_pair, write_pair};
+use crate::query::message::FragmentResponse;
+use crate::txn::message::{LookupResult, ShardRequest};
+use crate::verify::message::{VerifyRequest, VerifyResponse};
 
 /// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use basalt_session::Interrupt;
 use basalt_types::schema::Expiry;
 
 use super::health;
+use super::state::wait_events::SessionWait;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::handovers::migration_progress;
 use crate::rpc::broadcast;
-use crate::state::monitor::wait_events::SessionWait;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};

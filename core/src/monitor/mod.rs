@@ -7,4 +7,5 @@
 pub mod activity;
 pub mod health;
 pub mod signals;
+pub mod state;
 pub mod statistics;

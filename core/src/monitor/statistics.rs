@@ -9,11 +9,11 @@ use basalt_cluster::load::Epoch;
 use basalt_cluster::parameters;
 use basalt_cluster::statistics::StatementFilter;
 
+use super::state::MonitorState;
 use crate::env::Env;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::broadcast;
-use crate::state::monitor::MonitorState;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 

@@ -10,8 +10,8 @@ use super::decoder::PluginKind;
 use crate::feed::position::Position;
 use crate::feed::reader::{FeedReader, FeedScope};
 use crate::feed::slots::{IfActive, NewSlot, SlotClient, with_ring};
+use crate::feed::state::Lease;
 use crate::state::InstanceHandle;
-use crate::state::feed::Lease;
 
 /// The commands as which the audit log records changes of slots.
 pub const CREATE_COMMAND: &str = "CREATE_REPLICATION_SLOT";

@@ -22,8 +22,8 @@ use super::session_slots::{SessionSlots, confirm};
 use crate::feed::position::Position;
 use crate::feed::reader::{FeedEvent, FeedReader};
 use crate::feed::slots::{IfActive, current_position, sync_with_ring, with_ring};
+use crate::feed::state::Lease;
 use crate::state::InstanceHandle;
-use crate::state::feed::Lease;
 use crate::wait;
 
 /// The interval at which a stream checks its timeout, and sends a keepalive if it has been silent.

@@ -14,5 +14,6 @@
 //! [`survey`] collects the facts, [`plan`] decides without side effects, and [`command`] acts.
 
 pub mod command;
+pub(crate) mod message;
 pub mod plan;
 pub mod survey;

@@ -18,7 +18,7 @@ use basalt_cluster::RingState;
 use basalt_shard::txn::commit_history::HISTORY_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::message::quorum_loss::{ForceRequest, InstanceFacts, ReplicaFacts};
+use super::message::{ForceRequest, InstanceFacts, ReplicaFacts};
 
 /// The facts of each instance that responded.
 pub type Survey = BTreeMap<InstanceId, InstanceFacts>;

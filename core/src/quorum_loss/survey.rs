@@ -7,8 +7,8 @@ use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_shard::txn::ShardEntry;
 use std::collections::BTreeMap;
 
+use super::message::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
 use crate::errors::starting;
-use crate::message::quorum_loss::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;

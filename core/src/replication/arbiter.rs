@@ -1,4 +1,4 @@
-//! An arbiter's work for its [witnesses](crate::state::replication::witness): starting them,
+//! An arbiter's work for its [witnesses](super::state::witness): starting them,
 //! passing their messages and persisting their logs. Also the leader's rule for writes that only a
 //! witness would confirm.
 
@@ -7,11 +7,11 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{HardState, Message, RecoveredLog};
 
+use super::state::ReplicationState;
+use super::state::persist::origin;
+use super::state::witness::Witness;
 use crate::env::Env;
 use crate::replicas::Replicas;
-use crate::state::replication::ReplicationState;
-use crate::state::replication::persist::origin;
-use crate::state::replication::witness::Witness;
 use crate::transport::state::RpcState;
 
 impl ReplicationState {

@@ -23,8 +23,8 @@ use basalt_consensus::raft::Entry;
 use basalt_runtime::WorkKind;
 use basalt_storage::wal::{LogEntry, WalPosition};
 
+use super::state::persist::from_log;
 use crate::replicas::Replicas;
-use crate::state::replication::persist::from_log;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState};
 use basalt_session::{Interrupt, Notice};
 
+use super::state::ReplicationState;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::broadcast;
-use crate::state::replication::ReplicationState;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;

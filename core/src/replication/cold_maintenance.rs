@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::cold_repair;
+use crate::cold::state::ColdState;
 use crate::cold::{compaction, flush, read, spill};
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::state::cold::ColdState;
-use crate::state::disk_space::DiskSpace;
-use crate::state::memory::MemoryState;
 
 /// The interval between the checks that examine all files.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);

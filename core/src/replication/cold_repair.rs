@@ -16,12 +16,12 @@ use basalt_consensus::raft;
 use basalt_shard::ShardReplica;
 use basalt_storage::snapshot::SnapshotError;
 
-use crate::message::cold::ColdRequest;
+use super::state::snapshot::{SnapshotFetch, StagedSnapshot};
+use crate::cold::message::ColdRequest;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::replication::snapshot::install::{fetch, load_installed};
 use crate::rpc::client::call_instance;
-use crate::state::replication::snapshot::{SnapshotFetch, StagedSnapshot};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;

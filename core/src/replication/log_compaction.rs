@@ -68,14 +68,14 @@ use bytes::Bytes;
 
 use super::snapshot::create::{create_snapshot, run_cleanup};
 use super::snapshot::send::close;
+use super::state::ReplicationState;
+use super::state::snapshot::SnapshotState;
+use super::state::snapshot_progress::PULL_TIMEOUT;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
-use crate::state::disk_space::DiskSpace;
-use crate::state::memory::MemoryState;
-use crate::state::replication::ReplicationState;
-use crate::state::replication::snapshot::SnapshotState;
-use crate::state::replication::snapshot_progress::PULL_TIMEOUT;
 use crate::state::{InstanceHandle, State};
 
 /// The time without a newly applied entry after which a snapshot stops waiting for the end of a

@@ -21,7 +21,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId};
 use basalt_shard::ShardReplica;
 
-use crate::message::membership::ReplicaMemory;
+use crate::membership::message::ReplicaMemory;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

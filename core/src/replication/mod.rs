@@ -1,6 +1,6 @@
 //! The persistence of the instance's two Raft [replicas](crate::replicas).
 //!
-//! Both groups write to one WAL ([`persist`](crate::state::replication::persist)).
+//! Both groups write to one WAL ([`persist`](self::state::persist)).
 //! [`log_compaction`] decides when a [`snapshot`] replaces a prefix of a log, and [`catch_up`]
 //! serves lagging followers from the WAL. [`cold_maintenance`] starts the background work on cold
 //! tables, and [`cold_repair`] replaces their damaged files. [`memory_limits`] stops a follower
@@ -15,3 +15,4 @@ pub mod copy_rate;
 pub mod log_compaction;
 pub mod memory_limits;
 pub mod snapshot;
+pub mod state;

@@ -14,12 +14,12 @@ use basalt_plugin_abi::protocol::{Reply, decode};
 use basalt_session::audit::{LoginAttempt, LoginChannel};
 use basalt_session::{Admission, DatabaseRequest, LoginMethod};
 
+use super::state::SecurityState;
+use super::state::hba::{self, Client, ClientCertificate, Method, Origin, Rule, Rules};
 use crate::env::Env;
 use crate::errors::starting;
 use crate::outbound;
 use crate::replicas::Replicas;
-use crate::state::security::SecurityState;
-use crate::state::security::hba::{self, Client, ClientCertificate, Method, Origin, Rule, Rules};
 use crate::state::{InstanceHandle, State};
 
 /// The holder of the password that a client sends in the clear.

@@ -9,10 +9,10 @@ use basalt_pgwire::scram::{Fingerprint, Verifier};
 use basalt_session::Credentials;
 use basalt_session::audit::{AuditEvent, AuditOutcome, AuditRecord, LoginAttempt, LoginChannel};
 
+use super::state::SecurityState;
+use super::state::lockout::{Policy, Source};
 use crate::env::Env;
 use crate::replicas::Replicas;
-use crate::state::security::SecurityState;
-use crate::state::security::lockout::{Policy, Source};
 
 /// The errors that count toward a lockout: a wrong password, and a malformed or expired exchange.
 /// A client without a password could otherwise use the latter to fill the audit log.

@@ -14,6 +14,7 @@ pub(crate) mod access;
 pub mod http;
 pub(crate) mod logins;
 pub(crate) mod passwords;
+pub(crate) mod state;
 pub(crate) mod statements;
 
-pub use crate::state::security::hba;
+pub use self::state::hba;

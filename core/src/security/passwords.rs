@@ -19,11 +19,11 @@ use basalt_types::privilege::RoleAttribute;
 
 use super::access::{self, PasswordSource};
 use super::logins::verifier_of;
+use super::state::lockout::Source;
+use super::state::{SecurityState, VerifiedPassword};
 use crate::env::Env;
 use crate::errors::starting;
 use crate::replicas::Replicas;
-use crate::state::security::lockout::Source;
-use crate::state::security::{SecurityState, VerifiedPassword};
 use crate::state::{InstanceHandle, State};
 use crate::{outbound, wait};
 

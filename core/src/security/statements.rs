@@ -13,8 +13,8 @@ use basalt_session::audit::{
 };
 use basalt_session::{Call, SessionContext};
 
-use crate::state::clients::Clients;
-use crate::state::security::SecurityState;
+use super::state::SecurityState;
+use crate::clients::state::Clients;
 
 /// Returns whether an execution of `prepared` is recorded.
 fn is_audited(prepared: &Prepared) -> bool {

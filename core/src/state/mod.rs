@@ -11,29 +11,8 @@
 //! The signature thus shows what a function can read and change. A method of `State` is for work
 //! across several subsystems, such as a commit, which checks memory and disk space before it logs.
 //!
-//! Each struct is in the module that is named after its subsystem. Its `pub(crate)` fields are
-//! private to that subsystem, whose tasks are in a higher layer. The source checks enforce that.
-
-pub mod advisory;
-pub mod analyze;
-pub mod clients;
-pub mod cold;
-pub mod ddl;
-pub mod disk_space;
-pub mod expiry;
-pub mod feed;
-pub mod follower;
-pub mod governor;
-pub mod logical;
-pub mod membership;
-pub mod memory;
-pub mod monitor;
-pub mod notify;
-pub mod outbound;
-pub mod query;
-pub mod replication;
-pub mod security;
-pub mod verify;
+//! Each struct is in the module `state` of its subsystem, whose requests and responses are in its
+//! module `message`. These modules belong to the low layers of the same names.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -51,33 +30,33 @@ use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
-use self::advisory::AdvisoryState;
-use self::analyze::AnalyzeState;
-use self::clients::Clients;
-use self::cold::ColdState;
-use self::ddl::DecisionState;
-use self::disk_space::DiskSpace;
-use self::expiry::ExpiryState;
-use self::feed::FeedState;
-use self::follower::FollowerState;
-use self::governor::GovernorState;
-use self::logical::LogicalState;
-use self::membership::MembershipState;
-use self::memory::MemoryState;
-use self::monitor::MonitorState;
-use self::notify::NotificationDelivery;
-use self::outbound::OutboundRequests;
-use self::query::QueryState;
-use self::query::shared_resources::StatementResources;
-use self::replication::ReplicationState;
-use self::security::SecurityState;
-use self::verify::VerifyState;
+use crate::advisory::state::AdvisoryState;
+use crate::analyze::state::AnalyzeState;
+use crate::clients::state::Clients;
+use crate::cold::state::ColdState;
+use crate::ddl::state::DecisionState;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
+use crate::expiry::state::ExpiryState;
+use crate::feed::state::FeedState;
+use crate::follower::state::FollowerState;
+use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
+use crate::membership::state::MembershipState;
+use crate::memory::state::MemoryState;
 use crate::message::{Body, BootId, Report, RequestKind, ResponseKind};
+use crate::monitor::state::MonitorState;
+use crate::notify::state::NotificationDelivery;
+use crate::outbound::state::OutboundRequests;
+use crate::publisher::state::LogicalState;
+use crate::query::state::QueryState;
+use crate::query::state::shared_resources::StatementResources;
 use crate::replicas::Replicas;
+use crate::replication::state::ReplicationState;
+use crate::security::state::SecurityState;
 use crate::term_scoped::TermScoped;
 use crate::transport::state::RpcState;
+use crate::verify::state::VerifyState;
 
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;

@@ -24,7 +24,7 @@ use basalt_runtime::{Lane, PeerAddr};
 use super::relay_state::Interest;
 use super::state::RpcState;
 use crate::env::Env;
-use crate::message::membership::BOOT_ID_SINCE;
+use crate::membership::message::BOOT_ID_SINCE;
 use crate::message::{Body, Hello};
 use crate::replicas::Replicas;
 

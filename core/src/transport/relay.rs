@@ -32,7 +32,7 @@ use basalt_cluster::RingState;
 use basalt_runtime::{Effect, Lane, PeerAddr};
 
 use crate::env::Env;
-use crate::message::membership::DIRECT_JOIN_TIMEOUT;
+use crate::membership::message::DIRECT_JOIN_TIMEOUT;
 use crate::message::{Body, Envelope, Hello, Msg};
 use crate::replicas::Replicas;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;

@@ -7,8 +7,8 @@ use basalt_base::InstanceId;
 use basalt_runtime::{Mono, PeerAddr};
 
 use super::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::membership::message::ReplicaMemory;
 use crate::message::Hello;
-use crate::message::membership::ReplicaMemory;
 
 /// The age of a peer's last probe, in half periods, at which its link counts as broken.
 const BROKEN_HALF_PERIODS: u32 = 5;

@@ -17,6 +17,7 @@
 pub mod commit;
 pub mod history;
 pub mod locks;
+pub(crate) mod message;
 pub mod open_transactions;
 pub mod reads;
 pub mod remote;

@@ -14,10 +14,10 @@ use basalt_types::schema::TableDef;
 
 use super::global_indexes::{IndexComparison, is_unavailable};
 use super::global_tables;
-use crate::errors::starting;
-use crate::message::verify::{
+use super::message::{
     BucketDigest, DamagedFile, FileKind, Position, RangeDigest, VerifyRequest, VerifyResponse,
 };
+use crate::errors::starting;
 use crate::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::client::call_instance;
 use crate::state::InstanceHandle;

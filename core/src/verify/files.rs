@@ -6,9 +6,9 @@ use basalt_session::Interrupt;
 use basalt_storage::DiskHandle;
 use basalt_storage::snapshot::{self, SnapshotReader};
 
+use super::message::{DamagedFile, FileKind};
 use crate::errors::starting;
-use crate::message::verify::{DamagedFile, FileKind};
-use crate::state::replication::persist::ORIGIN;
+use crate::replication::state::persist::ORIGIN;
 use crate::state::{InstanceHandle, State};
 
 /// Reads the files of the cold tables, the newest snapshots and the WAL after them, and returns the

@@ -16,5 +16,7 @@ pub mod coordinator;
 mod files;
 mod global_indexes;
 mod global_tables;
+pub(crate) mod message;
 pub mod replica;
 pub mod scrub;
+pub mod state;

@@ -11,11 +11,11 @@ use basalt_types::RowWrite;
 use basalt_types::inverted::split_key;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::message::{Position, RangeDigest, VerifyRequest, VerifyResponse};
+use super::state::Pin;
 use crate::cold::page_scan::{PageScan, read_page};
 use crate::errors::starting;
 use crate::message::ResponseKind;
-use crate::message::verify::{Position, RangeDigest, VerifyRequest, VerifyResponse};
-use crate::state::verify::Pin;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -3,7 +3,7 @@
 
 use super::*;
 use basalt_core::internals::identity;
-use basalt_core::internals::state::membership::peer_file::{FILE, PeerList};
+use basalt_core::internals::membership::state::peer_file::{FILE, PeerList};
 
 /// Corrupts the WAL of the bootstrap instance, whose only configured peer is itself, and restarts
 /// it.

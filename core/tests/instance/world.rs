@@ -107,7 +107,7 @@ impl Node {
             }
             DiskOp::Open { path, .. }
                 if self.fail_peer_file_open
-                    && &**path == basalt_core::internals::state::membership::peer_file::FILE =>
+                    && &**path == basalt_core::internals::membership::state::peer_file::FILE =>
             {
                 Err(DiskError { kind: DiskErrorKind::Io, message: "injected I/O error".into() })
             }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::paths::{NamedPath, Origin, named_paths};
-use super::{is_test_code, module_of};
+use super::{is_test_code, layered_path, module_of};
 
 /// A module path, relative to the root of its crate.
 type Module = Vec<String>;
@@ -22,10 +22,14 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns, for each folder with a dependency cycle among its direct children, the names of the
 /// modules on a cycle. `files` maps each path, relative to the crate's source directory, to its
-/// text.
-pub fn folder_cycles(files: &BTreeMap<String, String>) -> BTreeMap<String, Vec<String>> {
+/// text. `is_instance` is as for [`layered_path`].
+pub fn folder_cycles(
+    files: &BTreeMap<String, String>,
+    is_instance: bool,
+) -> BTreeMap<String, Vec<String>> {
     let mut folders: BTreeMap<String, Graph> = BTreeMap::new();
     for (user, used) in dependencies(files) {
+        let (user, used) = (layered_path(user, is_instance), layered_path(used, is_instance));
         let depth = user.iter().zip(&used).take_while(|(a, b)| a == b).count();
         let node = |module: &Module| module.get(depth).cloned().unwrap_or_else(|| "mod".to_owned());
         let graph = folders.entry(user[..depth].join("/")).or_default();
@@ -102,7 +106,7 @@ mod tests {
     }
 
     fn found(files: &[(&str, &str)]) -> Vec<String> {
-        let found = folder_cycles(&sources(files));
+        let found = folder_cycles(&sources(files), false);
         found.iter().map(|(folder, nodes)| format!("{folder}: {}", nodes.join(" "))).collect()
     }
 

@@ -33,9 +33,11 @@ struct LayeredCrate {
     exceptions: &'static [(&'static str, &'static str)],
 }
 
+const INSTANCE_SOURCES: &str = "core/src";
+
 const LAYERED_CRATES: [LayeredCrate; 5] = [
     LayeredCrate {
-        sources: "core/src",
+        sources: INSTANCE_SOURCES,
         layers: &[
             "errors",
             "config",
@@ -384,6 +386,17 @@ fn module_of(name: &str) -> Vec<String> {
     module
 }
 
+/// Returns the path under which `path` counts for layers and cycles. In the instance crate, the data
+/// and the messages of a subsystem count as parts of the low layers `state` and `message`.
+fn layered_path(mut path: Vec<String>, is_instance: bool) -> Vec<String> {
+    let is_low = |name: &String| name == "state" || name == "message";
+    // The transport is itself below the state.
+    if is_instance && path.get(1).is_some_and(is_low) && path[0] != "transport" {
+        path.swap(0, 1);
+    }
+    path
+}
+
 /// Returns whether the file path `name` denotes test-only code by naming convention, which exempts
 /// it from the dependency rules.
 fn is_test_code(name: &str) -> bool {
@@ -410,7 +423,8 @@ fn violations(
 /// Returns the references in `text`, the source of the file `name`, to modules that are above the
 /// file in the layer order of the crate `layered`.
 fn layer_violations(layered: &LayeredCrate, name: &str, text: &str) -> Vec<Violation> {
-    let module = module_of(name);
+    let is_instance = layered.sources == INSTANCE_SOURCES;
+    let module = layered_path(module_of(name), is_instance);
     let layer = module.first().and_then(|top| layered.layers.iter().position(|l| l == top));
     let Some(layer) = layer.filter(|_| !is_test_code(name)) else { return Vec::new() };
     let current = layered.layers[layer];
@@ -418,7 +432,8 @@ fn layer_violations(layered: &LayeredCrate, name: &str, text: &str) -> Vec<Viola
         if path.in_tests || path.origin != Origin::Crate {
             return None;
         }
-        let Some(first) = path.segments.first().filter(|first| *first != "*") else {
+        let segments = layered_path(path.segments.clone(), is_instance);
+        let Some(first) = segments.first().filter(|first| *first != "*") else {
             return Some(format!("{current} imports the crate root, which exposes every layer"));
         };
         let higher = *layered.layers[layer + 1..].iter().find(|layer| *layer == first)?;
@@ -536,7 +551,7 @@ mod tests {
         let mut found = BTreeMap::new();
         for name in core_libraries() {
             let files = read_sources(&format!("core/{name}/src"));
-            for (folder, modules) in cycles::folder_cycles(&files) {
+            for (folder, modules) in cycles::folder_cycles(&files, false) {
                 found.insert(format!("{name}/{folder}").trim_end_matches('/').to_owned(), modules);
             }
         }
@@ -547,7 +562,7 @@ mod tests {
     fn instance_has_no_cycles() {
         let files = read_sources("core/src");
         assert_eq!(cycles::file_cycles(&files), [""; 0]);
-        assert_eq!(cycles::folder_cycles(&files), BTreeMap::new());
+        assert_eq!(cycles::folder_cycles(&files, true), BTreeMap::new());
     }
 
     #[test]

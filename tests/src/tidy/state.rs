@@ -1,21 +1,14 @@
-//! The rules about the instance's `State` that paths and Rust's visibility do not cover.
+//! The rule about the instance's `State` that paths and Rust's visibility do not cover.
 //!
-//! - Any module may add methods to `State` or to one of its parts, and a call of such a method
-//!   names no module. It must nevertheless not reach a higher layer.
-//! - The parts are defined below the subsystems that own them, where `pub(super)` cannot name the
-//!   owner. A `pub(crate)` field of a part may be used only by that subsystem.
-//!
-//! Both rules recognize a part by the name of its field in `State`, as in `state.cold.fetched`.
+//! Any module may add methods to `State` or to one of its parts, and a call of such a method names
+//! no module. It must nevertheless not reach a higher layer. A part is recognized by the name of its
+//! field in `State`, as in `state.cold.update_throttle()`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-use super::{is_test_code, methods, module_of};
-
-/// The files that belong to a subsystem although their paths do not contain its name.
-const FURTHER_OWNERS: [(&str, &str); 2] =
-    [("membership", "readiness.rs"), ("monitor", "inspect.rs")];
+use super::{is_test_code, layered_path, methods, module_of};
 
 /// The names that precede a method of `State` itself, as in `instance.borrow().method()`.
 const STATE_RECEIVERS: [&str; 3] = ["state", "borrow", "borrow_mut"];
@@ -35,12 +28,12 @@ struct File<'a> {
 }
 
 impl File<'_> {
-    /// Returns the members of the type `ty` that this file calls, or else reads or writes. A value
-    /// of that type is one of `receivers`, or `self` if the file implements the type.
-    fn members(&self, ty: &str, receivers: &[&str], is_call: bool) -> BTreeSet<&str> {
+    /// Returns the members of the type `ty` that this file calls. A value of that
+    /// type is one of `receivers`, or `self` if the file implements the type.
+    fn members(&self, ty: &str, receivers: &[&str]) -> BTreeSet<&str> {
         let has_impl = self.text.contains(&format!("impl {ty} {{"));
         let is_of_type = |name: &str| receivers.contains(&name) || has_impl && name == "self";
-        let uses = self.accesses.iter().filter(|access| access.is_call == is_call);
+        let uses = self.accesses.iter().filter(|access| access.is_call);
         uses.filter(|access| is_of_type(&access.receiver)).map(|access| &*access.member).collect()
     }
 }
@@ -57,7 +50,6 @@ pub fn violations(sources: &BTreeMap<String, String>, layers: &[&str]) -> Vec<St
     let mut found = upward_calls(&files, layers, "State", &STATE_RECEIVERS);
     for (part, ty) in fields(&sources["state/mod.rs"], "State", "pub") {
         found.extend(upward_calls(&files, layers, ty, &[part]));
-        found.extend(foreign_field_uses(&files, ty, part));
     }
     found
 }
@@ -65,7 +57,7 @@ pub fn violations(sources: &BTreeMap<String, String>, layers: &[&str]) -> Vec<St
 /// Finds the calls of methods of `ty` that are defined in a higher layer than their caller.
 fn upward_calls(files: &[File], layers: &[&str], ty: &str, receivers: &[&str]) -> Vec<String> {
     let layer = |file: &File| {
-        let top = module_of(file.name).into_iter().next()?;
+        let top = layered_path(module_of(file.name), true).into_iter().next()?;
         layers.iter().position(|layer| *layer == top)
     };
     let mut definers = BTreeMap::new();
@@ -75,31 +67,9 @@ fn upward_calls(files: &[File], layers: &[&str], ty: &str, receivers: &[&str]) -
     }
     let mut found = Vec::new();
     for file in files {
-        for method in file.members(ty, receivers, true) {
+        for method in file.members(ty, receivers) {
             if let Some(definer) = definers.get(method).filter(|other| layer(other) > layer(file)) {
                 found.push(format!("{} calls {ty}::{method} of {}", file.name, definer.name));
-            }
-        }
-    }
-    found
-}
-
-/// Finds the uses of the `pub(crate)` fields of `ty`, the type of `part`, outside its subsystem.
-fn foreign_field_uses(files: &[File], ty: &str, part: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for definer in files.iter().filter(|file| file.name.starts_with("state/")) {
-        for (field, _) in fields(definer.text, ty, "pub(crate)") {
-            let subsystem = &*module_of(definer.name).swap_remove(1);
-            let is_owner = |name: &str| {
-                name.contains(subsystem)
-                    || FURTHER_OWNERS
-                        .iter()
-                        .any(|(of, at)| *of == subsystem && name.starts_with(at))
-            };
-            for file in files.iter().filter(|file| !is_owner(file.name)) {
-                if file.members(ty, &[part], false).contains(field) {
-                    found.push(format!("{} uses {ty}::{field}, private to {subsystem}", file.name));
-                }
             }
         }
     }
@@ -150,7 +120,6 @@ mod tests {
     fn found(name: &str, text: &str) -> Vec<String> {
         let files = [
             ("state/mod.rs", "pub struct State {\n    pub cold: Cold,\n}"),
-            ("state/cold.rs", "pub struct Cold {\n    pub(crate) own: u8,\n    pub open: u8,\n}"),
             ("query/mod.rs", "impl State { fn plan(&self) {} }\nimpl Cold { fn scan(&self) {} }"),
             (name, text),
         ];
@@ -166,12 +135,5 @@ mod tests {
         }
         let text = "fn f() { state.cold.scan(); other.plan() }";
         assert_eq!(found("txn.rs", text), ["txn.rs calls Cold::scan of query/mod.rs"]);
-    }
-
-    #[test]
-    fn field_of_another_subsystem_is_found() {
-        let text = "fn f() { state.cold.own + state.cold.open }";
-        assert_eq!(found("txn.rs", text), ["txn.rs uses Cold::own, private to cold"]);
-        assert_eq!(found("cold/flush.rs", text), [""; 0]);
     }
 }

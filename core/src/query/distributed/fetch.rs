@@ -19,13 +19,13 @@ use basalt_types::schema::TableDef;
 
 use super::row_cache::{ReadBatch, ReadKind, RemoteRowCache};
 use crate::errors;
-use crate::message::txn::{OnLockConflict, RowLocator};
 use crate::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
 use crate::query::planning::refresh_catalog;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::message::{OnLockConflict, RowLocator};
 use crate::txn::reads::follower_client::call_participant;
 use crate::txn::remote::apply_batches::batches;
 use crate::txn::remote::global_copies::locks_all_copies;

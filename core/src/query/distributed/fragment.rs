@@ -34,12 +34,12 @@ use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use crate::fiber::FiberConfig;
-use crate::message::fragment::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::message::{ResponseKind, WaitingSession};
 use crate::query::local::local_slice::{LocalReader, StoreAccess};
+use crate::query::message::{FragmentInput, FragmentRequest, FragmentResponse};
+use crate::query::state::held_writes::HeldWrites;
 use crate::replicas::Replicas;
 use crate::rpc::stream_reader::StreamReader;
-use crate::state::query::held_writes::HeldWrites;
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::txn::locks::table_admission::wait_for_tables;

@@ -2,7 +2,7 @@
 //!
 //! The session's instance is the [`coordinator`]. It runs the top of the plan with the ordinary
 //! executor, and the rest in [`stages`]: each [`fragment`] runs on the leaders of all replica sets.
-//! A DML fragment leaves [`held_writes`](crate::state::query::held_writes) there, until they are
+//! A DML fragment leaves [`held_writes`](super::state::held_writes) there, until they are
 //! [applied](crate::txn::remote::apply). The coordinator sends its own locks and writes to the replica sets
 //! as [`shares`].
 //!

@@ -17,10 +17,10 @@ use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
 use crate::fiber::{FiberConfig, StatementFiber};
-use crate::message::txn::RowLocator;
 use crate::query::statement::Statement;
 use crate::query::statement::internal_context::internal_context;
 use crate::replicas::ring_view::RingView;
+use crate::txn::message::RowLocator;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
 /// rows and for any that were announced.

@@ -24,10 +24,10 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::message::txn::RowLocator;
 use crate::message::{Lookup, LookupKind, LookupResult};
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
+use crate::txn::message::RowLocator;
 use crate::txn::remote::global_copies::global_copy_for;
 
 /// The maximum number of reads in one request, which a leader serves in one time slice.

@@ -18,8 +18,8 @@ use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::RemoteRowCache;
-use crate::message::txn::RowLocator;
 use crate::query::local::row_locked_error;
+use crate::txn::message::RowLocator;
 use crate::txn::remote::apply_batches::LOCKS_MAX;
 use crate::wait::next_turn;
 

@@ -23,9 +23,9 @@ use bytes::Bytes;
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor, Share};
 use super::row_cache::RemoteRowCache;
-use crate::message::txn::{ApplyBatch, OnLockConflict, ShardRequest};
 use crate::txn::commit::large_commit::is_large;
 use crate::txn::commit::unsent_writes::UnsentWrites;
+use crate::txn::message::{ApplyBatch, OnLockConflict, ShardRequest};
 use crate::txn::remote::apply_batches::LOCKS_MAX;
 use crate::wait::{self, next_turn};
 

@@ -17,11 +17,11 @@ use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
 use crate::errors::starting;
+use crate::memory::state::budgets::Budgets;
 use crate::message::{ForwardedStatement, StatementTemplate};
 use crate::query::planning::{needs_routine_context, prepare_long};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
-use crate::state::memory::budgets::Budgets;
 use crate::state::{InstanceHandle, State};
 use crate::transport::templates::{ResolvedTemplate, SentTemplates};
 use crate::wait::boxed;

@@ -10,12 +10,12 @@ use basalt_types::Datum;
 
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::service;
+use crate::advisory::state::held_locks::LockScope;
 use crate::fiber::FiberConfig;
 use crate::message::Signal;
 use crate::monitor::{signals, statistics};
 use crate::query::statement::call_context::CallContext;
 use crate::state::Caller;
-use crate::state::advisory::held_locks::LockScope;
 use crate::wait;
 
 /// The cost of acquiring an advisory lock, in rows of a time slice.

@@ -13,11 +13,11 @@ use super::attempt::{AttemptOutcome, StatementAttempt};
 use super::point_query;
 use crate::cold::read::unless_disk_stalls;
 use crate::env::Env;
-use crate::message::follower::QuerySnapshot;
+use crate::follower::message::QuerySnapshot;
+use crate::follower::state::{FollowerState, Freshness};
 use crate::query::local;
 use crate::query::statement::Statement;
 use crate::replicas::Replicas;
-use crate::state::follower::{FollowerState, Freshness};
 use crate::state::{InstanceHandle, State};
 use crate::txn::reads::follower_read_index::{catch_up, follower_deadline, wait_for_outcome};
 

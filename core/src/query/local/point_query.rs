@@ -16,9 +16,9 @@ use basalt_types::Datum;
 
 use super::attempt::StatementResult;
 use crate::errors::starting;
+use crate::query::state::QueryState;
 use crate::replicas::Replicas;
 use crate::state::State;
-use crate::state::query::QueryState;
 use crate::txn::locks::reached_tables::ReachedTables;
 
 /// Returns whether a prepared transaction may change the row that `plan` finds with `params`.

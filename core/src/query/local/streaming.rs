@@ -22,9 +22,9 @@ use basalt_session::Interrupt;
 
 use super::attempt::{AttemptOutcome, PinnedDefinitions, StatementAttempt};
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::query::statement::Statement;
 use crate::replicas::Replicas;
-use crate::state::memory::MemoryState;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::definitions::{may_postdate_snapshot, read_definitions};
 use crate::wait;

@@ -23,8 +23,8 @@ use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
 use crate::analyze::collect::may_be_skewed;
+use crate::analyze::state::AnalyzeState;
 use crate::replicas::Replicas;
-use crate::state::analyze::AnalyzeState;
 use crate::state::{InstanceHandle, State};
 
 /// A reference to the instance's state.

@@ -29,10 +29,10 @@ use basalt_types::{Datum, SqlType};
 
 use self::catalog_view::{CatalogView, StateRef, statistics_version};
 use self::routine_check::{check_routine, new_routine};
+use crate::analyze::state::AnalyzeState;
 use crate::errors::stale_catalog;
 use crate::readiness;
 use crate::replicas::Replicas;
-use crate::state::analyze::AnalyzeState;
 use crate::state::{InstanceHandle, State};
 use crate::txn::reads::ring_reads::reads_ring_only;
 use crate::wait::{self, unless_interrupted};

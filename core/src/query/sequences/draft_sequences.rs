@@ -6,7 +6,7 @@
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_shard::sequences::row_location;
 
-use crate::message::ddl::{DraftRequest, SequenceOperation};
+use crate::ddl::message::{DraftRequest, SequenceOperation};
 use crate::txn::locks::table_owners::Owners;
 
 impl Owners<'_> {

@@ -18,22 +18,22 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
+use crate::ddl::message::{SequenceOperation, SequenceRequest};
 use crate::deadline::LeaderDeadline;
 use crate::errors::{self, outcome_unknown};
 use crate::fiber::FiberConfig;
-use crate::message::ddl::{SequenceOperation, SequenceRequest};
-use crate::message::txn::ShardRequest;
 use crate::message::{RequestKind, ResponseKind, WaitingSession};
+use crate::query::state::QueryState;
+use crate::query::state::sequence_calls::{WaitingCall, distribute};
 use crate::read_only::is_worker;
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::InstanceHandle;
-use crate::state::query::QueryState;
-use crate::state::query::sequence_calls::{WaitingCall, distribute};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::locks::table_admission::wait_for_tables;
 use crate::txn::locks::table_owners::Owners;
+use crate::txn::message::ShardRequest;
 use crate::wait;
 
 /// How long one request waits for a locked sequence before its sender checks for an interrupt, in
@@ -245,7 +245,7 @@ async fn call_owner(
     }
 }
 
-/// Sends one request like `request` for all [calls](crate::state::query::sequence_calls) of `nextval`
+/// Sends one request like `request` for all [calls](crate::query::state::sequence_calls) of `nextval`
 /// that wait for its sequence.
 async fn send_for_all(
     instance: InstanceHandle,

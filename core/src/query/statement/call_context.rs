@@ -11,8 +11,8 @@ use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::Datum;
 
 use super::Statement;
+use crate::analyze::state::estimate_size;
 use crate::fiber::StatementFiber;
-use crate::state::analyze::estimate_size;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::coordinator::validate_reads;
 use crate::txn::reads::ring_reads::reads_ring_only;

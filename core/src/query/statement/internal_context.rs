@@ -10,7 +10,7 @@ use basalt_runtime::Rng;
 use basalt_types::FormatSettings;
 
 use crate::env::Env;
-use crate::state::query::QueryState;
+use crate::query::state::QueryState;
 
 /// The context of an internal statement, which has no session. It does not borrow the instance's
 /// state, so the statement may wait.

@@ -29,9 +29,9 @@ use basalt_types::lock_tag::AdvisoryLock;
 
 use super::random_stream::RandomStream;
 use crate::advisory::service::{release_unheld, undo_acquire};
+use crate::advisory::state::held_locks::LockScope;
 use crate::errors::{not_restarted, not_retried};
 use crate::monitor::activity::collect_activity;
-use crate::state::advisory::held_locks::LockScope;
 use crate::state::{InstanceHandle, State};
 use crate::txn::locks::reached_tables::ReachedTables;
 

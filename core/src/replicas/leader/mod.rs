@@ -12,7 +12,7 @@ use basalt_runtime::{Mono, Resolver};
 
 use self::drain::Drain;
 use self::migration::MigrationState;
-use crate::message::txn::SnapshotCoverage;
+use crate::txn::message::SnapshotCoverage;
 
 /// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
 /// its waiters and releases its locks and freezes, so a reelected leader starts like any other.

@@ -12,12 +12,12 @@ use basalt_runtime::DiskError;
 use basalt_storage::lsm::{COLD_DIR, FileName};
 use basalt_storage::snapshot::{self, SnapshotError};
 
+use crate::cold::state::ColdState;
+use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
 use crate::replicas::Replicas;
 use crate::replication::snapshot::file::read_cold_files;
-use crate::state::cold::ColdState;
-use crate::state::disk_space::DiskSpace;
-use crate::state::replication::ReplicationState;
+use crate::replication::state::ReplicationState;
 use crate::state::{InstanceHandle, State};
 
 /// The time without a flush or compaction after which the instance counts as idle.
@@ -54,7 +54,7 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
 
 impl ColdState {
     /// Keeps `files` on the disk until the snapshot at `index` is removed.
-    pub fn retain_snapshot_files(&mut self, index: LogIndex, files: crate::state::cold::Files) {
+    pub fn retain_snapshot_files(&mut self, index: LogIndex, files: crate::cold::state::Files) {
         self.snapshot_files.insert(index, files);
     }
 

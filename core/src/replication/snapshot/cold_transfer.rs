@@ -10,14 +10,14 @@ use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_storage::lsm::{FileName, FileReceiver, LsmError, SortedFile};
 use basalt_storage::snapshot::SnapshotError;
 
+use crate::cold::message::ColdRequest;
 use crate::cold::read::read_error;
-use crate::message::cold::ColdRequest;
+use crate::cold::state::{ColdState, Files};
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::replication::copy_rate;
 use crate::rpc::client::call_instance;
 use crate::state::InstanceHandle;
-use crate::state::cold::{ColdState, Files};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 

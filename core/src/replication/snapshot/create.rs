@@ -14,10 +14,10 @@ use basalt_storage::snapshot::{
 
 use super::file::encode_position;
 use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
-use crate::state::memory::MemoryState;
-use crate::state::replication::{ReplicationState, snapshot_progress};
+use crate::replication::state::{ReplicationState, snapshot_progress};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

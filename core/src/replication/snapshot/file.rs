@@ -11,8 +11,8 @@ use basalt_storage::{DiskHandle, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use bytes::Bytes;
 
-use crate::state::cold::Files;
-use crate::state::replication::snapshot::UnloadedStore;
+use crate::cold::state::Files;
+use crate::replication::state::snapshot::UnloadedStore;
 use crate::state::{InstanceHandle, State};
 use crate::wait::next_turn;
 

@@ -2,7 +2,7 @@
 //!
 //! A replica writes a snapshot [`file`](mod@file) in time slices ([`create`]). A follower that
 //! needs compacted entries pulls the leader's file in chunks ([`send`], [`install`]), while the
-//! leader tracks its [progress](crate::state::replication::snapshot_progress).
+//! leader tracks its [progress](super::state::snapshot_progress).
 //! [`log_compaction`](super::log_compaction) describes the protocol and which snapshots are
 //! retained.
 

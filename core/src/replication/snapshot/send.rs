@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::env::Env;
 use crate::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::replicas::Replicas;
-use crate::state::replication::ReplicationState;
-use crate::state::replication::snapshot::{OpenReader, ReaderKey};
+use crate::replication::state::ReplicationState;
+use crate::replication::state::snapshot::{OpenReader, ReaderKey};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

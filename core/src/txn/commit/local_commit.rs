@@ -11,10 +11,10 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use crate::errors::starting;
+use crate::query::state::QueryState;
+use crate::query::state::shared_resources::WaitReason;
 use crate::replicas::Replicas;
 use crate::state::State;
-use crate::state::query::QueryState;
-use crate::state::query::shared_resources::WaitReason;
 
 /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive
 /// calls with the same arguments share one.

@@ -35,12 +35,12 @@ use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
 use basalt_types::RowWrite;
 
 use super::unsent_writes::UnsentWrites;
-use crate::message::txn::OneRoundOffer;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::message::OneRoundOffer;
 use crate::wait::{self, respond_when_committed};
 
 /// How long a primary waits for the other votes before it lets its caller ask again.

@@ -21,12 +21,12 @@ use super::one_round::{RecoveredOutcome, depends_on_other_rows};
 use crate::errors::outcome_unknown;
 use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
-use crate::message::txn::OneRoundOffer;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::txn::history::needs_several_entries;
 use crate::txn::locks::lock_wait::LOCK_POLL_INTERVAL;
 use crate::txn::locks::write_admission;
+use crate::txn::message::OneRoundOffer;
 use crate::txn::open_transactions::validated_entry;
 use crate::wait::{self, respond_when_committed};
 

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use basalt_base::{GroupId, TransactionProgress};
 use basalt_types::RowWrite;
 
-use crate::message::txn::{ApplyBatch, OnLockConflict, ShardRequest};
+use crate::txn::message::{ApplyBatch, OnLockConflict, ShardRequest};
 
 /// The locks and writes of a statement on one replica set, with the progress of its transaction
 /// during the statement.

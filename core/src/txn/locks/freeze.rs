@@ -11,10 +11,10 @@ use basalt_runtime::Mono;
 use basalt_shard::transactions::transaction_lost;
 
 use crate::env::Env;
-use crate::message::txn::SnapshotCoverage;
 use crate::replicas::Replicas;
 use crate::replicas::leader::Freeze;
 use crate::state::{InstanceHandle, State};
+use crate::txn::message::SnapshotCoverage;
 use crate::wait;
 
 /// The interval at which a reader checks whether the freezes and commits before it have ended.

@@ -24,8 +24,8 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 
 use super::table_admission::lock_timeout;
+use crate::ddl::message::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation};
 use crate::errors::{check_ring_change_size, no_leader, starting};
-use crate::message::ddl::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation};
 use crate::message::{ResponseKind, ShardRequest};
 use crate::readiness;
 use crate::replicas::bucket_map::BucketMap;

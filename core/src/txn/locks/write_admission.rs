@@ -14,10 +14,10 @@ use basalt_shard::write_buffer::WriteBuffer;
 use super::freeze::note_delayed_writer;
 use super::reached_tables::ReachedTables;
 use crate::cold::admission::are_cold_buffers_full;
+use crate::cold::state::ColdState;
 use crate::env::Env;
 use crate::errors::no_leader;
 use crate::replicas::Replicas;
-use crate::state::cold::ColdState;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 

@@ -13,12 +13,12 @@ use basalt_shard::transactions::transaction_lost;
 
 use crate::deadline::LeaderDeadline;
 use crate::env::Env;
-use crate::message::follower::FollowerRequest;
+use crate::follower::message::FollowerRequest;
+use crate::follower::state::FollowerState;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_follower, call_shard};
 use crate::state::InstanceHandle;
-use crate::state::follower::FollowerState;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::transport::state::RpcState;
 use crate::wait;

@@ -13,12 +13,12 @@ use basalt_session::follower_reads::{SessionReads, Staleness};
 use basalt_shard::transactions::transaction_lost;
 
 use crate::env::Env;
-use crate::message::follower::ReadIndex;
+use crate::follower::message::ReadIndex;
+use crate::follower::state::{FollowerState, Freshness, IndexRequest};
 use crate::message::{RequestKind, ResponseKind};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::state::follower::{FollowerState, Freshness, IndexRequest};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::locks::write_admission::wait_for_resolution;

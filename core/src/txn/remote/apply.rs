@@ -23,14 +23,14 @@ use super::apply_batches::batches;
 use super::global_copies::locks_all_copies;
 use crate::cold::spill::wait_until_spilled;
 use crate::message::ResponseKind;
-use crate::message::txn::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
+use crate::query::state::held_writes::HeldWrites;
 use crate::replicas::Replicas;
-use crate::state::query::held_writes::HeldWrites;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::roll_back_in_slices;
 use crate::txn::locks::freeze::note_delayed_writer;
 use crate::txn::locks::lock_wait::{LockAcquirer, LockConflict};
 use crate::txn::locks::write_admission::WriteDelay;
+use crate::txn::message::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 
 /// The cost of buffering one write, in units of scanned rows.
 const WRITE_COST_ROWS: usize = 4;

@@ -12,8 +12,8 @@ use basalt_exec::RowOrder;
 use basalt_plan::RowLock;
 use basalt_types::RowWrite;
 
-use crate::message::txn::{ApplyBatch, RowLocator};
 use crate::txn::commit::large_commit::entry_batch_len;
+use crate::txn::message::{ApplyBatch, RowLocator};
 
 /// The maximum number of rows that one batch locks, apart from those that it writes.
 pub const LOCKS_MAX: usize = 1_000;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use basalt_base::{GroupId, SqlResult};
 use basalt_types::write_block::{BlockBuilder, WriteBlock};
 
-use crate::message::ddl::DraftRequest;
+use crate::ddl::message::DraftRequest;
 use crate::replicas::bucket_map::BucketMap;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;

@@ -17,8 +17,8 @@ use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
+use crate::query::state::waiting_readers::{Readers, WaitingReaders};
 use crate::state::InstanceHandle;
-use crate::state::query::waiting_readers::{Readers, WaitingReaders};
 use crate::txn::commit::{self, outcomes};
 use crate::txn::locks::freeze;
 use crate::wait::unless_interrupted;

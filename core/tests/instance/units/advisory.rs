@@ -5,7 +5,7 @@ mod held_locks {
     use basalt_types::lock_tag::AdvisoryLock;
 
     use basalt_core::internals::Registration;
-    use basalt_core::internals::state::advisory::held_locks::{AdvisoryClaims, LockScope};
+    use basalt_core::internals::advisory::state::held_locks::{AdvisoryClaims, LockScope};
 
     #[test]
     fn acknowledgment_extends_lease_only_under_current_registration() {
@@ -40,7 +40,7 @@ mod lock_table {
     use basalt_runtime::{Completion, Mono, Spawner};
     use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
-    use basalt_core::internals::state::advisory::lock_table::{AcquireResult, AdvisoryTable};
+    use basalt_core::internals::advisory::state::lock_table::{AcquireResult, AdvisoryTable};
     use basalt_core::internals::{Claim, ClaimReport, Incarnation};
 
     const LEASE: Duration = Duration::from_secs(3);

@@ -3,7 +3,7 @@
 use basalt_base::{CatalogVersion, LogIndex, Term};
 use basalt_runtime::Mono;
 
-use basalt_core::internals::state::follower::{Freshness, ReadIndexes};
+use basalt_core::internals::follower::state::{Freshness, ReadIndexes};
 use basalt_core::message::ReadIndex;
 
 fn at(index: u64) -> Option<ReadIndex> {

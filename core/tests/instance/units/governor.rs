@@ -6,7 +6,7 @@ use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
-use basalt_core::internals::state::governor::GovernorState;
+use basalt_core::internals::governor::state::GovernorState;
 use basalt_core::message::{GroupReport, Report};
 
 /// Updates the governor's reachability state once for each turn number in `turns`, with turns

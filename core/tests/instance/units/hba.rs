@@ -4,7 +4,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use proptest::prelude::*;
 
-use basalt_core::internals::state::security::hba::*;
+use basalt_core::internals::security::state::hba::*;
 
 /// Returns the line of `text` that matches a plaintext login of `user`, a member of `staff`.
 fn line(text: &str, address: Option<&str>, user: &str, database: &str) -> Option<usize> {

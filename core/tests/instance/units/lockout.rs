@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basalt_runtime::Mono;
 
-use basalt_core::internals::state::security::lockout::{
+use basalt_core::internals::security::state::lockout::{
     COUNTERS_MAX, FailedLogins, Policy, Source,
 };
 

@@ -1,7 +1,7 @@
 //! Tests of the diagnosis of a missing leader, and of the peer file.
 
 mod discovery {
-    use basalt_core::internals::state::membership::discovery::{LeaderlessDiagnosis, Voter};
+    use basalt_core::internals::membership::state::discovery::{LeaderlessDiagnosis, Voter};
 
     fn render_diagnosis(reachable: &[bool], peers: &[(&str, &str)]) -> String {
         let voter = |(k, reachable): (usize, &bool)| Voter {
@@ -38,7 +38,7 @@ mod peer_file {
     use basalt_consensus::raft::Membership;
     use uuid::Uuid;
 
-    use basalt_core::internals::state::membership::peer_file::{PeerList, has_quorum_without};
+    use basalt_core::internals::membership::state::peer_file::{PeerList, has_quorum_without};
 
     #[test]
     fn quorum_without_a_voter_needs_both_joint_configurations() {

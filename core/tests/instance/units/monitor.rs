@@ -8,7 +8,7 @@ use basalt_cluster::statistics::{STATEMENTS_MAX, StatementFilter, StatementKey, 
 use basalt_runtime::Mono;
 use basalt_session::{CommitBarrier, FinishedStatement};
 
-use basalt_core::internals::state::monitor::statements::{StatementTracker, TEXT_BYTES_MAX};
+use basalt_core::internals::monitor::state::statements::{StatementTracker, TEXT_BYTES_MAX};
 
 const MS: u64 = 1_000_000;
 

@@ -2,7 +2,7 @@
 
 use basalt_base::{InstanceId, LogIndex};
 
-use basalt_core::internals::state::replication::snapshot_progress::{
+use basalt_core::internals::replication::state::snapshot_progress::{
     RetentionNeed, compaction_index,
 };
 
