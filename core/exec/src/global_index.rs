@@ -11,9 +11,10 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, RowWrite, memcomparable};
 use bytes::Bytes;
 
 use super::ExecContext;
+use crate::constraints::constraint_errors;
 use crate::key_encoding::{self, check_length, has_unique_key};
+use crate::remote::prefetch;
 use crate::write::row_rules::RowLocation;
-use crate::{constraint_errors, prefetch};
 
 /// One of the two tables that must agree in a global index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

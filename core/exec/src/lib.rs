@@ -21,23 +21,15 @@
 //! | module | contents |
 //! |---|---|
 //! | [`operator`], [`time_slice`] | the operator interface and time slices |
+//! | [`operators`] | scans, joins, grouping, sorting, windows, subqueries and row locking |
+//! | `vectorized` | column-at-a-time execution |
+//! | [`mod@write`] | the write pipeline, and the rewriting of rows for `ALTER TABLE` |
+//! | [`constraints`] | constraint violations, and the locks that protect checks until the commit |
+//! | [`procedural`] | statements that call user code or fire triggers |
+//! | [`remote`], [`global_index`] | running fragments, moving their rows, and remote reads |
+//! | [`spill`] | buffers and sorts for rows of any total size |
 //! | [`budget`], [`memory`] | the hierarchy of memory budgets, and the accounts in it |
-//! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
-//! | `scan`, `count`, `block_sample` | scans and their fast paths |
-//! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
-//! | `join`, `apply`, `mark_join`, `hash_table` | joins |
-//! | `aggregate`, `distinct`, `append`, `set_op`, `window` | grouping, set operations and windows |
-//! | `sort`, `adaptive_sort`, `external_sort`, `spill_file` | sorting and spilling |
-//! | `subquery`, `cte`, `recursive_cte`, `project_set` | subqueries, CTEs, set-returning functions |
-//! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
-//! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
-//! | [`spool`], `row_store` | buffers for results of any size |
-//! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
-//! | [`procedural`], `step` | statements that call user code or fire triggers |
-//! | [`global_index`] | lookups in global indexes, and their entries |
-//! | [`constraint_errors`], `lock_rows`, `cursor_locks` | constraint violations and row locking |
-//! | [`constraint_locks`] | the locks that protect constraint checks until commit |
-//! | [`table_rewrite`], [`write_sorter`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
+//! | [`storage_reader`], [`sink`], [`key_encoding`] | stored rows, results and keys |
 //!
 //! # Invariants
 //!
@@ -53,70 +45,31 @@
 //! This crate must not know about Raft, commits or the wire protocol, or how a [`Reader`]
 //! obtains its rows.
 
-mod adaptive_sort;
-mod aggregate;
-mod append;
-mod apply;
-mod block_sample;
 pub mod budget;
-pub mod constraint_errors;
-pub mod constraint_locks;
-pub mod constraint_queries;
-mod count_star;
-mod cte;
-mod cursor_locks;
-mod distinct;
-mod exchange;
-mod exclusion;
-pub mod exclusion_locks;
-mod external_sort;
-mod gate;
+pub mod constraints;
 pub mod global_index;
-mod hash_table;
-mod join;
 pub mod key_encoding;
-mod key_filter;
-mod key_ranges;
-mod lock_rows;
-mod mark_join;
 pub mod memory;
-pub mod motion;
-pub mod nearest;
 pub mod operator;
-mod ordered;
-pub mod packed_rows;
-mod prefetch;
+pub mod operators;
 pub mod procedural;
-mod project_set;
-mod recursive_cte;
-mod row_store;
-mod scan;
-mod set_op;
+pub mod remote;
 pub mod sink;
-mod sort;
-mod spill_file;
-pub mod spool;
+pub mod spill;
 mod sql_runner;
-mod step;
 pub mod storage_reader;
-mod subplan;
-mod subquery;
-pub mod table_rewrite;
 pub mod time_slice;
 mod vectorized;
-mod vectorized_plan;
-mod window;
-mod write;
-pub mod write_sorter;
+pub mod write;
 
 pub use budget::Budget;
-pub use constraint_locks::ConstraintLocks;
-pub use cte::{CteRows, CteSource};
-pub use join::KeptTables;
+pub use constraints::constraint_locks::ConstraintLocks;
 pub use memory::Memory;
-pub use prefetch::announce_inserted_nextval;
+pub use operators::cte::{CteRows, CteSource};
+pub use operators::join::KeptTables;
+pub use remote::prefetch::announce_inserted_nextval;
 pub use sink::{BoundedRows, Flow, NullSink, RowBuffer, RowSink};
-pub use spool::{Spool, SpoolSpace};
+pub use spill::spool::{Spool, SpoolSpace};
 pub use sql_runner::SqlRunner;
 pub use storage_reader::{
     FirstRows, IndexUse, KeyProbe, KeyRange, PageRows, Prefetch, Reader, ScanPosition, ScanRequest,
@@ -144,12 +97,12 @@ use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{self, Fragment, FragmentRef};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowRef, RowWrite};
-use exchange::GatherExec;
 use operator::{ExecNode, Operator, Row, open};
-use row_store::{RowStore, StoreSink};
-use subquery::SubqueryExec;
+use operators::subquery::SubqueryExec;
+use operators::vectorized_plan::BatchOutput;
+use remote::exchange::GatherExec;
+use spill::row_store::{RowStore, StoreSink};
 use vectorized::RowCopies;
-use vectorized_plan::BatchOutput;
 use write::StatementWrites;
 use write::final_stages::FinalStages;
 use write::statement::DmlExec;
@@ -173,7 +126,7 @@ pub struct ExecContext<'a> {
     pub kept_tables: Option<&'a KeptTables>,
     /// The state of a subplan's execution that shares round trips with others, or `None` if reads
     /// wait for their rows.
-    pub interleaving: Option<&'a subplan::Interleaving>,
+    pub interleaving: Option<&'a operators::subplan::Interleaving>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub procedural: Option<&'a dyn procedural::ProceduralContext>,
 }
@@ -303,7 +256,7 @@ enum MainExec<'p> {
     Dml(Box<DmlExec<'p>>),
     /// DML that the owners of the target rows execute.
     RemoteDml(Box<GatherExec<'p>>),
-    Step(Box<step::StepExec<'p>>),
+    Step(Box<write::step::StepExec<'p>>),
 }
 
 /// An executing subquery or CTE.
@@ -607,9 +560,8 @@ impl<'p> Execution<'p> {
                 Plan::Session(SessionStmt::SetConstraints { .. }) => {
                     return Poll::Ready(Ok(CommandTag::SetConstraints));
                 }
-                Plan::Step(plan) => {
-                    work.insert(MainExec::Step(Box::new(step::StepExec::new(plan, prepared)?)))
-                }
+                Plan::Step(plan) => work
+                    .insert(MainExec::Step(Box::new(write::step::StepExec::new(plan, prepared)?))),
                 _ if prepared.access.writes_at_owners => {
                     let gather = GatherExec::new(FragmentRef::Dml(prepared));
                     work.insert(MainExec::RemoteDml(Box::new(gather)))
@@ -673,7 +625,7 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<()>> {
         while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
             let param = self.prepared.params.len() + self.next_subquery;
-            let is_on_demand = cte::is_on_demand(self.prepared, subquery);
+            let is_on_demand = operators::cte::is_on_demand(self.prepared, subquery);
             if subquery.runs_after_main == after_main && !is_on_demand {
                 match ready!(self.run_subquery(param, subquery, reader, eval, slice)) {
                     Ok(value) => self.params[param] = value,

@@ -8,7 +8,7 @@ use basalt_storage::{SpillFile, SpillSpace};
 use basalt_types::Datum;
 
 use crate::budget::{Budget, out_of_memory};
-use crate::spool::{Spool, SpoolSpace};
+use crate::spill::spool::{Spool, SpoolSpace};
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;

@@ -16,29 +16,29 @@ use basalt_plan::physical::{LockPhase, TableScan, TopN};
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::aggregate::HashAggregateExec;
-use super::apply::ApplyExec;
-use super::join::{HashJoinExec, NestedLoopJoinExec};
-use super::lock_rows::LockRowsExec;
 use super::memory::row_bytes;
-use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
-use super::sort::SortExec;
-use super::window::WindowExec;
-use crate::adaptive_sort::AdaptiveSortExec;
-use crate::append::AppendExec;
-use crate::count_star::CountExec;
-use crate::cte::CteScanExec;
-use crate::cursor_locks::CursorLocksExec;
-use crate::exchange::{GatherExec, ReceiveExec};
-use crate::key_filter::KeyFilter;
-use crate::mark_join::MarkJoinExec;
-use crate::ordered::Runs;
-use crate::prefetch::{Lookahead, announce_nextval};
-use crate::project_set::ProjectSetExec;
-use crate::recursive_cte::RecursiveUnionExec;
-use crate::set_op::{DistinctExec, SetOpExec};
+use crate::operators::adaptive_sort::AdaptiveSortExec;
+use crate::operators::aggregate::HashAggregateExec;
+use crate::operators::append::AppendExec;
+use crate::operators::apply::ApplyExec;
+use crate::operators::count_star::CountExec;
+use crate::operators::cte::CteScanExec;
+use crate::operators::cursor_locks::CursorLocksExec;
+use crate::operators::join::{HashJoinExec, NestedLoopJoinExec};
+use crate::operators::key_filter::KeyFilter;
+use crate::operators::lock_rows::LockRowsExec;
+use crate::operators::mark_join::MarkJoinExec;
+use crate::operators::ordered::Runs;
+use crate::operators::project_set::ProjectSetExec;
+use crate::operators::recursive_cte::RecursiveUnionExec;
+use crate::operators::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
+use crate::operators::set_op::{DistinctExec, SetOpExec};
+use crate::operators::sort::SortExec;
+use crate::operators::vectorized_plan::BatchOutput;
+use crate::operators::window::WindowExec;
+use crate::remote::exchange::{GatherExec, ReceiveExec};
+use crate::remote::prefetch::{Lookahead, announce_nextval};
 use crate::vectorized::RowCopies;
-use crate::vectorized_plan::BatchOutput;
 
 /// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
@@ -223,7 +223,7 @@ pub trait Operator {
     /// `found` of the `wanted` rows.
     fn follow_merge(&mut self, _found: usize, _wanted: usize, _context: &ExecContext<'_>) {}
 
-    /// [Announces](crate::prefetch) the remote read that the next batch will need.
+    /// [Announces](crate::remote::prefetch) the remote read that the next batch will need.
     fn announce_next(&mut self, _context: &ExecContext<'_>) {}
 
     /// Returns the number of bytes that the operator has written to temporary files.
@@ -374,7 +374,7 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Filter { input, condition }
             if !condition.reads_columns() && !condition.is_volatile() =>
         {
-            Box::new(crate::gate::GateExec::new(input, condition, is_limited))
+            Box::new(crate::operators::gate::GateExec::new(input, condition, is_limited))
         }
         Physical::Filter { input, condition } => {
             Box::new(FilterExec::new(input, condition, is_limited))

@@ -16,7 +16,7 @@ use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use crate::motion::{BlockSource, Coordinator};
+use crate::remote::motion::{BlockSource, Coordinator};
 
 /// The size of its rows in bytes at which a batch of a scan ends, whatever their number.
 pub const BATCH_BYTES: usize = 1 << 20;

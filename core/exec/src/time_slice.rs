@@ -17,7 +17,7 @@
 //! Work that reads no input, such as writing or merging the runs of an external sort, is a plain loop
 //! instead. It [yields](Slice::spend) and [waits](Slice::wait_for) on the fiber, and its statement
 //! returns `Pending` at the next opportunity. Operators that read an input cannot do the same,
-//! because [many executions](crate::subplan) of one subplan take turns on a single stack.
+//! because [many executions](crate::operators::subplan) of one subplan take turns on a single stack.
 
 use std::cell::Cell;
 use std::task::Poll;

@@ -9,7 +9,7 @@ use basalt_cluster::draft::is_draft_version;
 use basalt_exec::procedural::{
     DeferredTrigger, PendingWrites, ProceduralRunner, ProceduralStatement, TriggerCall,
 };
-use basalt_exec::table_rewrite::TableRewrite;
+use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_exec::{
     CteRows, ExecContext, Memory, NullSink, PendingChildren, Reader, RowSink, ScanPosition,
     ScanRequest, ScanSink, Slice, SqlRunner, VirtualRows,

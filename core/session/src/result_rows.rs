@@ -7,7 +7,7 @@
 use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::spool::BLOCK_BYTES_MAX;
+use basalt_exec::spill::spool::BLOCK_BYTES_MAX;
 use basalt_exec::{Memory, RowSink};
 use basalt_expr::StyleChanges;
 use basalt_pgwire::backend::DataRow;

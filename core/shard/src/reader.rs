@@ -29,7 +29,7 @@ use basalt_base::{
 use basalt_catalog::statistics::StatisticsByTable;
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
-use basalt_exec::motion::BlockSource;
+use basalt_exec::remote::motion::BlockSource;
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{
     KeyProbe, KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource,

@@ -24,8 +24,8 @@ use basalt_base::{
     wire_struct,
 };
 use basalt_cluster::activity::RequestedRowLock;
-use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
-use basalt_exec::exclusion_locks::{candidates, depth, group_of, may_conflict};
+use basalt_exec::constraints::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
+use basalt_exec::constraints::exclusion_locks::{candidates, depth, group_of, may_conflict};
 use basalt_plan::{RowLock, WaitPolicy};
 use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
@@ -45,7 +45,7 @@ const PARTITIONS: usize = 256;
 const LOCKS_RESERVED: usize = 8;
 
 /// The identity of a lockable row, which need not exist, or of a value in a
-/// [pseudo-bucket](basalt_exec::constraint_locks).
+/// [pseudo-bucket](basalt_exec::constraints::constraint_locks).
 pub type LockKey = (TableId, BucketId, Key);
 
 /// A row and the mode in which it is to be locked.
@@ -355,7 +355,7 @@ impl RowLocks {
         })
     }
 
-    /// Returns the locks in the [group](basalt_exec::exclusion_locks) of `key` that can conflict
+    /// Returns the locks in the [group](basalt_exec::constraints::exclusion_locks) of `key` that can conflict
     /// with it.
     fn candidate_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
         let (wanted, at) = (key.2.as_slice(), |bytes: &[u8]| (key.0, key.1, Key::new(bytes)));

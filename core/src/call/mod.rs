@@ -14,8 +14,8 @@ mod routed_statement;
 mod work;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::time_slice::SLICE_ROWS;
+use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_exec::{RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;

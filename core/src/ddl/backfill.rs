@@ -12,10 +12,10 @@ use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Tim
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{BackfillSpec, SchemaOp};
 use basalt_catalog::roles::ADMIN;
-use basalt_exec::constraint_queries::{Constraint, ConstraintKind, ViolationQueries};
+use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind, ViolationQueries};
 use basalt_exec::global_index::IndexTable;
-use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
-use basalt_exec::write_sorter::WriteSorter;
+use basalt_exec::write::table_rewrite::{SequenceColumn, TableRewrite};
+use basalt_exec::write::write_sorter::WriteSorter;
 use basalt_exec::{CteRows, ExecContext, KeyRange, Memory, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
 use basalt_plan::layout_of;

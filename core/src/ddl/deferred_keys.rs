@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
-use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind};
 use basalt_exec::{ConstraintName, DeferredFkCheck};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_session::{SessionContext, ViolatedKey};

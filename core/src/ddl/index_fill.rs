@@ -14,7 +14,7 @@
 use basalt_base::{SqlResult, SqlState};
 use basalt_exec::ExecContext;
 use basalt_exec::global_index::IndexTable;
-use basalt_exec::table_rewrite::{TableRewrite, writes_to_unfilled_rows};
+use basalt_exec::write::table_rewrite::{TableRewrite, writes_to_unfilled_rows};
 use basalt_expr::Expr;
 use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{RowLock, TableAccess};

@@ -10,7 +10,7 @@ use basalt_base::{
     BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, TransactionId,
     TransactionProgress,
 };
-use basalt_exec::constraint_errors;
+use basalt_exec::constraints::constraint_errors;
 use basalt_plan::layout_of;
 use basalt_runtime::Mono;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};

@@ -1,7 +1,7 @@
 //! The request with which a coordinator runs a plan fragment on a replica set, and its response.
 
 use basalt_base::{BucketId, SqlError, TableId, wire_struct};
-use basalt_exec::motion::Receivers;
+use basalt_exec::remote::motion::Receivers;
 use basalt_plan::explain::{NodeStats, Traffic};
 use basalt_plan::fragment::EncodedFragment;
 use basalt_session::horizon::ReadReport;

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use basalt_base::{GroupId, InstanceId, SqlResult};
 use basalt_exec::RowSink;
-use basalt_exec::motion::BlockSource;
+use basalt_exec::remote::motion::BlockSource;
 use basalt_runtime::{Completion, Resolver, Spawner};
 use basalt_session::Interrupt;
 use basalt_types::SqlType;

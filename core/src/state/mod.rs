@@ -19,7 +19,7 @@ use std::rc::Rc;
 
 use basalt_base::{DatabaseId, GroupId, SqlResult, Timestamp};
 use basalt_exec::RowSink;
-use basalt_exec::table_rewrite::TableRewrite;
+use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_plugin_runtime::PluginState;
 use basalt_routine::Routines;
 use basalt_runtime::futures::Task;

@@ -31,7 +31,7 @@ pub use interface::{
 };
 pub use suspended::SuspendedQuery;
 
-use crate::row_store::{RowStore, StoreSink};
+use crate::spill::row_store::{RowStore, StoreSink};
 use crate::write::StatementWrites;
 use crate::write::final_stages::FinalStages;
 use crate::write::statement::DmlExec;

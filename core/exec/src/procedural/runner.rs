@@ -20,7 +20,7 @@ use basalt_types::Datum;
 use super::interface::{ProceduralContext, ProceduralRunner, ProceduralStatement};
 use super::part_rows::PartRows;
 use crate::operator::{Row, open};
-use crate::subquery::SubqueryExec;
+use crate::operators::subquery::SubqueryExec;
 use crate::time_slice::SLICE_ROWS;
 use crate::{CteRows, ExecContext, Slice, VirtualRows, is_deferrable_error};
 

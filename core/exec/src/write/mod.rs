@@ -10,7 +10,7 @@
 //!
 //! A [procedural](basalt_plan::procedural) statement runs the same stages. It cannot access tables
 //! itself, so it sends the stages that do, such as a batch for the write set, to [internal
-//! statements](crate::step).
+//! statements](self::step).
 //!
 //! | module | contents |
 //! |---|---|
@@ -25,20 +25,25 @@
 
 mod change_map;
 pub mod change_order;
+pub(super) mod exclusion;
 mod exclusions;
 pub mod final_stages;
 pub mod foreign_keys;
+pub mod packed_rows;
 mod partitions;
 pub mod point;
 pub mod row_builder;
 mod row_query;
 pub mod row_rules;
 pub mod statement;
+pub(super) mod step;
+pub mod table_rewrite;
 mod table_writer;
 pub mod triggers;
 mod unique_key;
 mod upsert_batch;
 pub mod write_set;
+pub mod write_sorter;
 
 use std::task::{Poll, ready};
 

@@ -20,8 +20,9 @@ use super::row_rules::{RowLocation, RowRules};
 use super::table_writer::{Insertion, KeyDependence, TableWriter};
 use super::triggers::is_after_row;
 use super::write_set::Change;
+use crate::constraints::constraint_errors;
 use crate::operator::Row;
-use crate::{ExecContext, NullSink, constraint_errors};
+use crate::{ExecContext, NullSink};
 
 /// A row in the columns of its leaf, with the leaf's position.
 pub(super) struct LeafRow {

@@ -23,15 +23,14 @@ use bytes::Bytes;
 
 use super::foreign_keys::parents::{ForeignKey, are_equal};
 use super::row_rules::{NewValue, RowLocation, RowRules};
+use super::step::{already_modified, is_unchanged};
 use super::unique_key::UniqueKey;
-use super::write_set::indexes_with_entries;
-use super::write_set::{Change, WriteSets};
+use super::write_set::{Change, WriteSets, indexes_with_entries};
 use crate::key_encoding::{check_length, locate};
 use crate::operator::{eval_exprs, limit_value};
-use crate::step::{already_modified, is_unchanged};
+use crate::operators::scan;
 use crate::{
     CommandTag, CteRows, ExecContext, ExecOutcome, Memory, Reader, RowSink, Slice, VirtualRows,
-    scan,
 };
 
 /// The space that is reserved for an encoded row, in bytes, so that most need one allocation.

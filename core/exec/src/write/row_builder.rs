@@ -1,5 +1,5 @@
 //! Derives changes from encoded source rows: those of a table scan, and the [packed
-//! rows](crate::packed_rows) of `COPY`.
+//! rows](super::packed_rows) of `COPY`.
 //!
 //! Columns that are merely copied are not decoded unless they belong to a key. This only skips work:
 //! a row with anything else to check, or with a violation, is decoded and passes through all stages.
@@ -14,14 +14,14 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::trigger::TriggerEvent;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 
-use super::StatementWrites;
 use super::row_rules::{NewValue, RowRules};
 use super::table_writer::TableWriter;
 use super::write_set::Change;
+use super::{StatementWrites, packed_rows};
+use crate::ExecContext;
 use crate::operator::Row;
-use crate::prefetch::announce_nextval;
+use crate::remote::prefetch::announce_nextval;
 use crate::vectorized::RowCopies;
-use crate::{ExecContext, packed_rows};
 
 /// A batch of encoded source rows, and the rules that derive a change from each.
 pub struct RowBuilder<'p> {

@@ -10,7 +10,7 @@ use basalt_types::Datum;
 
 use crate::ExecContext;
 use crate::operator::{ExecNode, Row, open};
-use crate::subplan::bind_arguments;
+use crate::operators::subplan::bind_arguments;
 
 /// One execution of a [`RowQuery`].
 pub struct RowQueryExec<'p> {

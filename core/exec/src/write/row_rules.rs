@@ -8,9 +8,10 @@ use basalt_types::row::assembler::RowAssembler;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef};
 
+use crate::ExecContext;
+use crate::constraints::constraint_errors;
 use crate::key_encoding::{bucket, encode_primary_key, primary_key_by};
 use crate::operator::Row;
-use crate::{ExecContext, constraint_errors};
 
 /// The number of leading rows whose keys always reach the reader, which thereby learns the buckets
 /// and the table version that a statement needs.

@@ -19,8 +19,8 @@ use super::row_rules::{RowRules, assign};
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
 use super::{StatementWrites, final_stages};
 use crate::operator::{ExecNode, Row, eval_exprs, open};
-use crate::prefetch::{self, Lookahead, announce_nextval};
-use crate::vectorized_plan::BatchOutput;
+use crate::operators::vectorized_plan::BatchOutput;
+use crate::remote::prefetch::{self, Lookahead, announce_nextval};
 use crate::{CommandTag, ExecContext, RowSink, next_batch, next_encoded_batch};
 
 /// The values of `xmax`. An upsert passes `RETURNING` the new row, `xmax` and the old row.

@@ -18,10 +18,11 @@ use super::row_rules::{ROUTING_ROWS, RowRules};
 use super::triggers::observes_action_order;
 use super::write_set::{Change, KeyCheck};
 use super::{StatementEvents, StatementWrites, exclusions};
+use crate::constraints::constraint_errors;
 use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::procedural::PendingWrites;
-use crate::{ExecContext, Memory, constraint_errors};
+use crate::{ExecContext, Memory};
 
 /// The maximum size of a procedural statement's batch of changes, in bytes and as a fraction of its
 /// memory limit. Each batch visits all buckets, so a few large batches cost less than many small

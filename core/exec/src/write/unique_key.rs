@@ -16,11 +16,13 @@ use basalt_types::{Datum, RowRef};
 
 use super::change_map::UncheckedKey;
 use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
-use crate::constraint_locks::UNIQUE_VALUES;
+use crate::ExecContext;
+use crate::constraints::constraint_errors;
+use crate::constraints::constraint_locks::UNIQUE_VALUES;
 use crate::global_index::IndexTable;
 use crate::key_encoding::{bucket, prefix_range, unique_prefix};
+use crate::remote::prefetch;
 use crate::storage_reader::{KeyProbe, ScanPosition, ScanRequest, ScanSource};
-use crate::{ExecContext, constraint_errors, prefetch};
 
 /// The number of entries examined per call when probing a local index.
 const PROBE_ROWS: usize = 16;

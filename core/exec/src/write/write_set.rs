@@ -20,7 +20,8 @@ use super::change_order::{ChangeOrder, KeyReuse, RowOrder};
 use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use crate::operator::Row;
-use crate::{ConstraintLocks, ExecContext, Reader, prefetch};
+use crate::remote::prefetch;
+use crate::{ConstraintLocks, ExecContext, Reader};
 
 /// The number of bytes that can be buffered for the time slice cost of reading a row.
 const BYTES_PER_ROW: usize = 256;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::packed_rows;
+use basalt_exec::write::packed_rows;
 use basalt_plan::copy::CopyIn;
 use basalt_types::row::assembler::RowAssembler;
 use basalt_types::{Datum, RowLayout, RowRef};

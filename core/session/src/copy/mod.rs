@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Incoming rows are inserted with prepared statements, which route them to the replica sets that own
-//! them. If the table allows it, each statement takes more [packed rows](basalt_exec::packed_rows)
+//! them. If the table allows it, each statement takes more [packed rows](basalt_exec::write::packed_rows)
 //! than the previous one, up to 16 MiB, because a statement sorts its rows and visits each bucket
 //! once. Otherwise it takes the values of a few hundred rows as parameters. A faster client is slowed
 //! by backpressure on its socket. If a statement violates a constraint, its rows are inserted again

@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 
 use basalt_base::{BucketId, IndexId, SqlResult};
-use basalt_exec::nearest::{VectorPosition, VectorSearch, decode, encode};
+use basalt_exec::operators::nearest::{VectorPosition, VectorSearch, decode, encode};
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
 use basalt_plan::layout_of;

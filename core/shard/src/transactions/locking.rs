@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
-use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::constraints::constraint_locks::REMOVED_KEYS;
 use basalt_plan::RowLock;
 use basalt_storage::Store;
 use basalt_types::RowWrite;

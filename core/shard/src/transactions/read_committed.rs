@@ -2,7 +2,7 @@
 //! validation at commit.
 //!
 //! A statement reads a new snapshot, and then locks the rows that it writes or selects for locking,
-//! and those that its [constraint checks](basalt_exec::constraint_locks) rely on. Its result stands
+//! and those that its [constraint checks](basalt_exec::constraints::constraint_locks) rely on. Its result stands
 //! if none of them changed between the snapshot and the lock. Otherwise the statement is rolled back
 //! and runs again on a newer snapshot. It keeps its locks, except on deleted rows, so the same rows
 //! cannot change again:
@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use basalt_base::{
     SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_exec::constraint_locks::{self, REMOVED_KEYS, UNIQUE_VALUES};
+use basalt_exec::constraints::constraint_locks::{self, REMOVED_KEYS, UNIQUE_VALUES};
 use basalt_plan::RowLock;
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;

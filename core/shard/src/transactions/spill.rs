@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
-use basalt_exec::constraint_locks::UNIQUE_VALUES;
+use basalt_exec::constraints::constraint_locks::UNIQUE_VALUES;
 use basalt_plan::RowLock;
 use basalt_storage::cold::{Spill, SpillWork};
 use basalt_storage::lsm::FileSpace;

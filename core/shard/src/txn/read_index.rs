@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp};
-use basalt_exec::constraint_locks;
+use basalt_exec::constraints::constraint_locks;
 use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
-use basalt_exec::KeyProbe;
-use basalt_exec::RowOrder;
-use basalt_exec::constraint_locks::is_pseudo_bucket;
+use basalt_exec::constraints::constraint_locks::is_pseudo_bucket;
+use basalt_exec::{KeyProbe, RowOrder};
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
 use basalt_session::{Interrupt, Transaction};

@@ -15,7 +15,7 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, Term, TierBuckets, Timestamp, TransactionId,
     TransactionProgress, UserId,
 };
-use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
+use basalt_exec::remote::motion::{BlockSource, MotionSender, MotionSink};
 use basalt_exec::{Budget, ExecOutcome, Execution, Reader, Slice, is_deferrable_error};
 use basalt_expr::{EvalContext, SessionValues};
 use basalt_parser::SetScope;

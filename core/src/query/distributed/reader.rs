@@ -1,7 +1,7 @@
 //! The reader of a distributed statement, which suspends the statement to fetch remote rows.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
-use basalt_exec::motion::{Coordinator, Gathered, MotionSender, Stage};
+use basalt_exec::remote::motion::{Coordinator, Gathered, MotionSender, Stage};
 use basalt_exec::{
     ExecContext, KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };

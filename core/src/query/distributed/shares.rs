@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, GroupId, SqlResult};
-use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::constraints::constraint_locks::REMOVED_KEYS;
 use basalt_exec::{ConstraintLocks, RowOrder};
 use basalt_plan::RowLock;
 use basalt_types::RowWrite;

@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use basalt_base::limits::FORWARDED_BYTES_MAX;
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::is_deferrable_error;
-use basalt_exec::motion::{Gathered, Receivers, Stage, StageInput};
+use basalt_exec::remote::motion::{Gathered, Receivers, Stage, StageInput};
 use basalt_plan::Prepared;
 use basalt_plan::distribute::ClusterLayout;
 use basalt_plan::fragment::FragmentRef;

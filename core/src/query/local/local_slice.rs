@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::task::Poll;
 
 use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
-use basalt_exec::motion::{BlockSource, Coordinator};
+use basalt_exec::remote::motion::{BlockSource, Coordinator};
 use basalt_exec::{
     ExecOutcome, KeyProbe, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
 };

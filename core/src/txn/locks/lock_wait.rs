@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::activity::WaitEvent;
-use basalt_exec::constraint_locks::is_pseudo_bucket;
+use basalt_exec::constraints::constraint_locks::is_pseudo_bucket;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, LockWaitOutcome, Locker, deadlock};

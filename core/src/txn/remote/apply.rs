@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use basalt_base::{
     BucketId, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::constraints::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};

@@ -14,12 +14,14 @@ use basalt_plan::foreign_key::{
 use basalt_plan::{ChildSearch, Physical, Plan};
 use basalt_types::Datum;
 
+use crate::constraints::constraint_locks;
 use crate::operator::{ExecNode, Row, open};
+use crate::remote::prefetch;
 use crate::write::StatementWrites;
 use crate::write::foreign_keys::parents::{DeferredFkCheck, ForeignKey};
 use crate::write::foreign_keys::values::Side;
 use crate::write::row_rules::RowLocation;
-use crate::{ExecContext, RowSink, constraint_locks, prefetch};
+use crate::{ExecContext, RowSink};
 
 /// The number of children of removed keys at which a search stops and fails. One that no other
 /// transaction has locked makes the error final, so the first is not always enough.

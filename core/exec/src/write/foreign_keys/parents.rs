@@ -12,9 +12,11 @@ use basalt_types::schema::ColumnIndex;
 
 use super::modes::ConstraintName;
 use super::values::{KeyTypes, Side};
+use crate::constraints::constraint_errors;
+use crate::remote::prefetch;
 use crate::write::row_rules::{RowLocation, RowRules};
 use crate::write::write_set::WriteSets;
-use crate::{ConstraintLocks, ExecContext, constraint_errors, prefetch};
+use crate::{ConstraintLocks, ExecContext};
 
 /// One foreign key of a plan, with the types of its columns.
 pub struct ForeignKey<'p> {

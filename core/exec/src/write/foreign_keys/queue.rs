@@ -15,9 +15,10 @@ use basalt_types::schema::ColumnIndex;
 
 use super::parents::{ForeignKey, are_equal, key_values};
 use super::values::{KeyTypes, Side};
+use crate::ExecContext;
+use crate::remote::prefetch;
 use crate::write::row_rules::{RowLocation, RowRules};
 use crate::write::write_set::Change;
-use crate::{ExecContext, prefetch};
 
 /// The foreign key work that a statement has yet to do.
 #[derive(Default)]
