@@ -2,9 +2,9 @@
 //! the coordinator of its transaction.
 //!
 //! ```text
-//!   coordinator   begin on all leaders ─┬───────────────────────────┬─► end where rows were
-//! written   writer 1                            ├─► batch ─► batch ─► done ─┤   writer 2
-//! └─► batch ─────────► done ──┘
+//!   coordinator   begin on all leaders ─┬───────────────────────────┬─► end where rows were written
+//!   writer 1                            ├─► batch ─► batch ─► done ─┤
+//!   writer 2                            └─► batch ─────────► done ──┘
 //! ```
 //! Each leader numbers the batches as they arrive, and buffers them in that order like those of any
 //! statement. A writer sends a leader one batch at a time, so its own writes keep their order. No

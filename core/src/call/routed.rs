@@ -7,9 +7,9 @@
 //! - Earlier executions have shown that the database's home, or the hash of an argument,
 //!   [predicts](crate::query::state::delegation) the replica set.
 //!
-//! The statement is a [forwarded write](crate::txn::commit::forwarded_write): its result is logged with its
-//! rows, and so survives a lost response. That works only for a commit on one replica set. If it
-//! turns out to need another one, or to change its session, the leader rolls it back and the
+//! The statement is a [forwarded write](crate::txn::commit::forwarded_write): its result is logged
+//! with its rows, and so survives a lost response. That works only for a commit on one replica set.
+//! If it turns out to need another one, or to change its session, the leader rolls it back and the
 //! client's instance runs it instead. The route therefore never affects the result.
 //!
 //! A statement [of a transaction block](super::in_block) is routed by the same predictions.

@@ -144,7 +144,8 @@ pub(super) fn describe(
     Some(ForwardedStatement { sequences, ..statement })
 }
 
-/// Applies a leader's `result` of `call` to its session, and returns the result of [`send`](super::routed::send).
+/// Applies a leader's `result` of `call` to its session, and returns the result of
+/// [`send`](super::routed::send).
 pub(super) fn accept(
     instance: &InstanceHandle,
     call: &Call<'_>,

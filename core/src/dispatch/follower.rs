@@ -5,8 +5,8 @@
 //! This includes the prepare record of any transaction whose writes the query may have seen on
 //! another replica set.
 //!
-//! Only a leader can take part in a [global snapshot](crate::txn::snapshots::global_snapshot), because it must
-//! block writers. A follower copies the result:
+//! Only a leader can take part in a [global snapshot](crate::txn::snapshots::global_snapshot),
+//! because it must block writers. A follower copies the result:
 //!
 //! ```text
 //!   coordinator               follower                         leader

@@ -13,8 +13,9 @@
 //! | [`on_follower`](local::on_follower) | this instance is a [follower](crate::follower) that may serve the query |
 //!
 //! A statement that must wait does so on a [fiber](crate::fiber), and continues where it stopped.
-//! It runs again only after a conflict, once its [`side_effects`](statement::side_effects) have been rolled back. A large
-//! query starts [`streaming`](local::streaming) its rows before it ends. A [`long_text`](planning::long_text) is planned in time slices.
+//! It runs again only after a conflict, once its [`side_effects`](statement::side_effects) have
+//! been rolled back. A large query starts [`streaming`](local::streaming) its rows before it ends.
+//! A [`long_text`](planning::long_text) is planned in time slices.
 
 pub mod commit;
 pub mod distributed;

@@ -11,8 +11,9 @@
 //! | [`handover`] | the change of owner in both logs and in the ring |
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
 //!
-//! Transactions [wait](crate::txn::locks::migration_gate) for a handover, and are throttled if they outpace
-//! the copy. The [global tables](crate::txn::remote::global_copies) are copied by a migration too.
+//! Transactions [wait](crate::txn::locks::migration_gate) for a handover, and are throttled if they
+//! outpace the copy. The [global tables](crate::txn::remote::global_copies) are copied by a
+//! migration too.
 
 pub mod destination;
 pub mod founding;

@@ -214,8 +214,9 @@ pub fn still_referenced(
         .with_constraint(constraint)
 }
 
-/// Rewords a NOT NULL, CHECK or partition violation for a row that existed before the constraint was added.
-/// Other errors are unchanged. `is_attach` tells whether the table is becoming a partition.
+/// Rewords a NOT NULL, CHECK or partition violation for a row that existed before the constraint
+/// was added. Other errors are unchanged. `is_attach` tells whether the table is becoming a
+/// partition.
 pub fn for_existing_row(error: SqlError, is_attach: bool) -> SqlError {
     let fields = &error.fields;
     // A domain violation names no table and keeps its wording.

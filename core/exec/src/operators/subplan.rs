@@ -1,9 +1,9 @@
 //! The executions of a correlated subplan, one for each outer row.
 //!
 //! On a coordinator, a read of the subplan costs a round trip. Those whose keys come directly from
-//! the outer rows are [announced](crate::remote::prefetch). The keys of a nested lookup are not known that
-//! early, so the executions for many outer rows are *interleaved*. A scan whose rows are missing
-//! requests them and returns `Pending`, and one round trip serves all executions:
+//! the outer rows are [announced](crate::remote::prefetch). The keys of a nested lookup are not
+//! known that early, so the executions for many outer rows are *interleaved*. A scan whose rows are
+//! missing requests them and returns `Pending`, and one round trip serves all executions:
 //!
 //! ```text
 //!   customer 1    request orders │ request items │ done

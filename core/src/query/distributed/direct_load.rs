@@ -1,9 +1,9 @@
 //! Direct loads: a `COPY` or a large `INSERT` into a table that is new or truncated in its transaction.
 //!
 //! The `INSERT`, or each batch of the `COPY`, is an ordinary statement until it has succeeded. Its
-//! writes then [fill](crate::txn::remote::fill) the table's private storage instead of the transaction's buffer.
-//! They cannot be undone or hidden there, so the conditions resemble those of PostgreSQL's
-//! `COPY FREEZE`:
+//! writes then [fill](crate::txn::remote::fill) the table's private storage instead of the
+//! transaction's buffer. They cannot be undone or hidden there, so the conditions resemble those of
+//! PostgreSQL's `COPY FREEZE`:
 //!
 //! - Every rollback of the statement also discards the storage: there is no later savepoint.
 //! - No cursor is open, because it must not see the rows.
@@ -33,8 +33,9 @@ fn by_table(writes: &[RowWrite]) -> impl Iterator<Item = &[RowWrite]> {
     writes.chunk_by(|a, b| a.table == b.table)
 }
 
-/// Returns whether the `writes` of `prepared` can be loaded directly. Otherwise records that their tables
-/// have buffered writes. The transaction must have a draft, and the tables must be installed.
+/// Returns whether the `writes` of `prepared` can be loaded directly. Otherwise records that their
+/// tables have buffered writes. The transaction must have a draft, and the tables must be
+/// installed.
 pub async fn is_possible(
     owners: Owners<'_>,
     prepared: &Prepared,

@@ -3,8 +3,8 @@
 //! The session's instance is the [`coordinator`]. It runs the top of the plan with the ordinary
 //! executor, and the rest in [`stages`]: each [`fragment`] runs on the leaders of all replica sets.
 //! A DML fragment leaves [`held_writes`](super::state::held_writes) there, until they are
-//! [applied](crate::txn::remote::apply). The coordinator sends its own locks and writes to the replica sets
-//! as [`shares`].
+//! [applied](crate::txn::remote::apply). The coordinator sends its own locks and writes to the
+//! replica sets as [`shares`].
 //!
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
 //! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica

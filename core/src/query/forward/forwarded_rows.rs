@@ -1,4 +1,5 @@
-//! The [streaming](crate::query::local::streaming) of a forwarded query's rows to the session's instance.
+//! The [streaming](crate::query::local::streaming) of a forwarded query's rows to the session's
+//! instance.
 //!
 //! The request names an *inbox* on that instance, and stays in progress until the query ends. The
 //! executing instance sends released rows to the inbox, and each reply carries the session's

@@ -41,12 +41,14 @@ pub struct SideEffects {
     /// The effects of the current attempt. Most statements have none.
     attempt: RefCell<Option<Box<AttemptEffects>>>,
     is_irreversible: Cell<bool>,
-    /// Whether rows have been [released](crate::query::local::streaming), so that no other attempt may follow.
+    /// Whether rows have been [released](crate::query::local::streaming), so that no other attempt
+    /// may follow.
     pub has_released_rows: Cell<bool>,
     /// Whether an attempt has sent locks or writes to other replica sets. Later ones may have to
     /// wait for locks, and so visit them in order.
     pub has_sent_shares: Cell<bool>,
-    /// The number of times that the statement has waited [without locks](crate::query::local::insert_order).
+    /// The number of times that the statement has waited [without
+    /// locks](crate::query::local::insert_order).
     pub lockless_waits: Cell<u8>,
     /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be
     /// undone.

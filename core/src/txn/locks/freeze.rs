@@ -1,4 +1,5 @@
-//! The pause of a leader's commits during a strict [global snapshot](crate::txn::snapshots::global_snapshot).
+//! The pause of a leader's commits during a strict [global
+//! snapshot](crate::txn::snapshots::global_snapshot).
 //!
 //! Freezes are paced, so that readers pay for them: after one that has delayed a writer, the next
 //! waits [`PAUSES_PER_FREEZE`] times as long. The readers that arrive meanwhile

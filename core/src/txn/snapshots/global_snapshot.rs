@@ -16,8 +16,9 @@
 //! that were acknowledged before it, and all whose writes they have read or replaced. A transaction
 //! that is prepared after step 2 gets a higher stamp. So does one that its primary reports as
 //! undecided, because the primary first logs the snapshot's stamp, which binds its next leader too.
-//! The outcome of a transaction with a [final vote](crate::txn::commit::one_round) up to the stamp is awaited
-//! instead. Of two unrelated commits during the two steps, the snapshot can have only the later.
+//! The outcome of a transaction with a [final vote](crate::txn::commit::one_round) up to the stamp
+//! is awaited instead. Of two unrelated commits during the two steps, the snapshot can have only
+//! the later.
 //!
 //! # Strict
 //!
