@@ -234,9 +234,14 @@ fn run(
     if settings.has_reset() || settings.version() != version && settings.overrides() != overrides {
         return Err(SqlError::bucket_not_owned());
     }
+    // An error can reveal rows, too. The session learns only of the reads on this replica set, so
+    // it could not validate the others if the transaction continues from a savepoint.
+    let group = instance.borrow().replicas.own_group();
+    if !routine_context.transaction()?.involves_only(group) {
+        return Err(SqlError::bucket_not_owned());
+    }
     let output = output?;
     routine_context.check_transaction()?;
-    let group = instance.borrow().replicas.own_group();
     if routed_statement::needs_session(routine_context)
         || routine_context.context.routines.cursors.borrow().rows().next().is_some()
         || !routine_context.transaction()?.is_delegable(group)

@@ -429,3 +429,31 @@ fn the_function_of_a_tenant_in_a_block_is_sent_to_its_rows() {
     assert!(sell(ids[1], ids[2]) > 4.0);
     world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<84>")]);
 }
+
+#[test]
+fn a_block_depends_on_the_row_of_another_replica_set_that_has_failed_its_statement() {
+    const SELL: &str = "select sell(0, $1, $2)";
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[(TENANTS, "CREATE PROCEDURE")]);
+    let ids = super::distributed::one_account_per_set(&world, 3);
+    for tenant in 0..40 {
+        world.expect(0, A, &[("begin", "BEGIN")]);
+        messages(&mut world, SELL, &[tenant, tenant]);
+        world.expect(0, A, &[("commit", "COMMIT")]);
+    }
+    let set_sold = |tenant, sold| format!("update stock set sold = {sold} where tenant = {tenant}");
+    world.expect(1, A, &[(&set_sold(ids[2], i32::MAX), "UPDATE 7")]);
+
+    world.expect(0, A, &[("begin; savepoint s", "SAVEPOINT")]);
+    let (tenant, other) = (ids[1].to_string(), ids[2].to_string());
+    let params = [Some(tenant.as_str()), Some(other.as_str())];
+    let mut request = bytes::BytesMut::new();
+    basalt_pgwire::client::extended_query(&mut request, SELL, &params);
+    world.send(0, A, request.to_vec());
+    world.run(Duration::from_secs(1));
+    assert!(world.received(0, A, "22003"));
+    world.expect(0, A, &[("rollback to s", "ROLLBACK")]);
+
+    world.expect(1, A, &[(&set_sold(ids[2], 0), "UPDATE 7")]);
+    world.expect(0, A, &[(&format!("{}; commit", set_sold(ids[1], 0)), "40001")]);
+}

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a call of `pg_export_snapshot()` | global |
 //! | the first query of a `READ ONLY` or `REPEATABLE READ` transaction | the one that it keeps |
-//! | the opening of a cursor at READ COMMITTED that reads tables later | the one that its fetches read |
+//! | the opening of a cursor at READ COMMITTED that reads tables later | one for its fetches |
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::{ColumnsRead, Plan};
