@@ -250,7 +250,7 @@ impl Wire for TypeKind {
             0 => TypeKind::Enum(Wire::read(r)?),
             1 => TypeKind::Domain(Wire::read(r)?),
             2 => TypeKind::Composite(Wire::read(r)?),
-            3 => TypeKind::Range(RangeDef::read_checked(r)?),
+            3 if r.format() >= FormatVersion(4) => TypeKind::Range(RangeDef::read_checked(r)?),
             150 => TypeKind::Collation(Wire::read(r)?),
             tag => return r.unknown_tag(tag),
         })
