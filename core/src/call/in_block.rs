@@ -235,16 +235,18 @@ fn run(
         return Err(SqlError::bucket_not_owned());
     }
     // An error can reveal rows, too. The session learns only of the reads on this replica set, so
-    // it could not validate the others if the transaction continues from a savepoint.
-    let group = instance.borrow().replicas.own_group();
-    if !routine_context.transaction()?.involves_only(group) {
+    // it could not validate the others if the transaction continues from a savepoint. An ID
+    // outlasts that rollback as well.
+    let (group, transaction) =
+        (instance.borrow().replicas.own_group(), routine_context.transaction()?);
+    if !transaction.involves_only(group) || transaction.assigned_id.get().is_some() {
         return Err(SqlError::bucket_not_owned());
     }
     let output = output?;
     routine_context.check_transaction()?;
     if routed_statement::needs_session(routine_context)
         || routine_context.context.routines.cursors.borrow().rows().next().is_some()
-        || !routine_context.transaction()?.is_delegable(group)
+        || !transaction.is_delegable(group)
     {
         return Err(SqlError::bucket_not_owned());
     }

@@ -457,3 +457,21 @@ fn a_block_depends_on_the_row_of_another_replica_set_that_has_failed_its_stateme
     world.expect(1, A, &[(&set_sold(ids[2], 0), "UPDATE 7")]);
     world.expect(0, A, &[(&format!("{}; commit", set_sold(ids[1], 0)), "40001")]);
 }
+
+#[test]
+fn a_transaction_keeps_the_id_that_a_failed_delegated_statement_has_assigned() {
+    let schema = "create function probe(fails bool) returns int language plpgsql as $$ begin
+          insert into log values (0);
+          if fails then raise exception 'has ID %.', pg_current_xact_id(); end if;
+          return 1;
+        end $$";
+    let mut world = cluster();
+    let track = "select basalt_track_transaction_ids(true)";
+    world.expect(0, A, &[(schema, "CREATE FUNCTION"), (track, "SELECT 1")]);
+    world.expect(0, A, &[("begin; select probe(false); savepoint s", "SAVEPOINT")]);
+    assert_eq!(requests(&mut world, "select probe(true)", "has ID")[0], "call");
+    let (error, _) = world.response(0, A).unwrap();
+    let id = error.split("has ID ").nth(1).unwrap().split('.').next().unwrap();
+    let own_id = "rollback to s; select '<' || pg_current_xact_id() || '>'";
+    world.expect(0, A, &[(own_id, &format!("<{id}>"))]);
+}

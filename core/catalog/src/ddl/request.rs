@@ -894,8 +894,8 @@ impl Wire for DdlRequest {
             71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
             96 if r.format() >= basalt_base::codec::FormatVersion(4) => {
-DdlRequest::CreateRange { name: Wire::read(r)?, subtype: Wire::read(r)? }
-}
+                DdlRequest::CreateRange { name: Wire::read(r)?, subtype: Wire::read(r)? }
+            }
             110 => DdlRequest::Extension(Wire::read(r)?),
             150 => DdlRequest::Collation(Wire::read(r)?),
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
