@@ -123,6 +123,9 @@ fn every_audit_query_finds_its_objects() {
         "create type color as enum ('red')",
         "create function one() returns int4 language sql as 'select 1'",
         "create collation german (provider = icu, locale = 'de')",
+        "create function pass() returns trigger language plpgsql as 'begin return new; end'",
+        "create trigger pass before insert on t for each row execute function pass()",
+        "create policy everyone on t using (true)",
         "create role app_role",
         "grant select on t to app_role",
     ] {
