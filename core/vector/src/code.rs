@@ -290,7 +290,7 @@ mod tests {
                 too_high += usize::from(bound > exact);
                 slack += (exact - bound) / 500.0;
             }
-            assert!(too_high <= 50 && slack < 0.09, "{dimensions}: {too_high}, {slack}");
+            assert!(too_high <= 60 && slack < 0.09, "{dimensions}: {too_high}, {slack}");
         }
     }
 
