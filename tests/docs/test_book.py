@@ -71,7 +71,7 @@ def test_links_resolve(book):
 @pytest.mark.parametrize(
     ("words", "chapter"),
     [
-        ("loss of quorum", "operating/operations.html"),
+        ("loss of quorum", "operating/failures.html"),
         ("group_concat", "migrating/picodata.html"),
         ("incompatible changes", "CHANGELOG.html"),
     ],

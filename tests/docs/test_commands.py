@@ -91,7 +91,7 @@ def test_sql_examples_print_the_documented_output(document, tmp_path):
 @pytest.mark.parametrize(
     "document",
     ["docs/tutorial.md", "docs/cluster/tiers.md", "docs/reference/shell.md"]
-    + [f"docs/operating/{name}.md" for name in ("operations", "backup", "live-copy")],
+    + [f"docs/operating/{name}.md" for name in ("deployment", "backup", "live-copy")],
 )
 def test_shell_examples_succeed(document, tmp_path):
     shell = examples(document, "sh")
