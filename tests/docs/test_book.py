@@ -62,7 +62,7 @@ def test_links_resolve(book):
             r'<(?:a|img|script|link) [^>]*?(?:href|src)="([^"]+)"', page.read_text()
         )
     ]
-    assert (book / "index.html", "CHANGELOG.html#known-limitations") in links
+    assert (book / "index.html", "sql/transactions.html#guarantees") in links
     assert (book / "internals/crates.html", f"{SOURCE_URL}/core/base/src/lib.rs") in links
     assert [(page, link) for page, link in links if not is_alive(link, page, book)] == []
 
