@@ -5,7 +5,7 @@
 //! does the work:
 //!
 //! ```text
-//!   step:     client bytes → session queue · message → Raft or a task · disk result → WAL or a task
+//!   step:     client bytes → session queue · message → Raft or a queue · disk result → WAL or a task
 //!   end_turn: timers → housekeeping → (tasks → one Ready per group)* → one WAL write
 //!             → client output → next wakeup
 //!             if idle: → next wakeup
@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use crate::clients::assignment::ProcessClients;
 use crate::config::Config;
+use crate::dispatch::incoming;
 use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
 use crate::membership::message::Control;
@@ -153,6 +154,7 @@ impl Instance {
             Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
             Event::LinkUp { peer } => state.rpc.on_link_up(&peer),
             Event::LinkDown { peer } => {
+                incoming::spawn_all(&self.state, state);
                 state.rpc.on_link_down(&state.env, &mut state.replicas, &peer)
             }
             Event::DiskDone { op, result } => {
@@ -292,15 +294,17 @@ impl Instance {
         }
     }
 
-    /// Polls tasks until none can run, or until the turn is full. Returns whether it is full.
+    /// Polls tasks and starts the requests that have arrived, until neither is left or the turn is
+    /// full. Returns whether it is full.
     fn run_tasks(&mut self) -> bool {
         while !self.state.borrow().env.scheduler.is_turn_full() {
-            if self.executor.poll_one() {
+            if self.executor.poll_one() || incoming::start_next(&self.state) {
                 self.state.borrow().env.scheduler.count_poll();
             } else if !self.state.borrow_mut().env.scheduler.wake_next() {
                 return false;
             }
         }
+        incoming::spawn_all(&self.state, &mut self.state.borrow_mut());
         true
     }
 
@@ -313,7 +317,7 @@ impl Instance {
         state.env.collector.metrics.messages_received += 1;
         let own = state.env.cluster_tag();
         let is_cluster_agnostic = matches!(
-            msg.body,
+            msg.body(),
             Body::Join(_)
                 | Body::JoinReply(_)
                 | Body::Status { .. }
@@ -335,15 +339,14 @@ impl Instance {
                 &mut state.rpc,
                 from,
                 msg.cluster,
-                &msg.body,
+                msg.body(),
             );
             return;
         }
         state.replicas.catalog_clock.observe(msg.catalog);
-        for rider in msg.riders {
-            Self::on_body(shared, state, from.clone(), rider);
+        for body in msg.items {
+            Self::on_body(shared, state, from.clone(), body);
         }
-        Self::on_body(shared, state, from, msg.body);
     }
 
     fn on_body(shared: &InstanceHandle, state: &mut State, from: PeerAddr, body: Body) {
@@ -369,7 +372,7 @@ impl Instance {
             }
             Body::Request(mut request) => {
                 if state.rpc.admit_request(&mut state.env, &state.replicas, &from, &mut request) {
-                    crate::dispatch::spawn_request(shared, state, from, request);
+                    state.rpc.arrived.push_back((from, request));
                 }
             }
             Body::Response(response) => {
@@ -447,7 +450,10 @@ impl Instance {
                 }
             }
             Body::UnknownPeer { cluster } => state.membership.record_unknown_peer(from, cluster),
-            Body::CancelRequest { request } => state.rpc.inflight.cancel(&from, request),
+            Body::CancelRequest { request } => {
+                incoming::spawn_all(shared, state);
+                state.rpc.inflight.cancel(&from, request);
+            }
             Body::StatusReply { .. } | Body::CommandReply { .. } => {}
             Body::Hello(hello) => state.rpc.on_hello(&mut state.env, &state.replicas, from, hello),
             Body::Envelope(envelope) => {

@@ -110,7 +110,7 @@ impl MetricsCollector {
 
     /// Counts an outgoing message if it serves a statement.
     pub fn record_message(&mut self, msg: &Msg) {
-        self.metrics.routing.request_messages += u64::from(serves_statement(&msg.body));
+        self.metrics.routing.request_messages += u64::from(serves_statement(msg.body()));
     }
 
     /// Counts and returns the size of a request or response that serves a statement, and returns

@@ -73,16 +73,24 @@ impl SliceScheduler {
     /// now, and otherwise a completion that resolves when it may.
     #[inline]
     pub fn admit(&mut self, spawner: &Spawner, text_bytes: usize) -> Option<Completion<()>> {
-        // A text that costs more than a time slice is parsed in several.
-        let rows = STATEMENT_ROWS + (text_bytes / TEXT_BYTES_PER_ROW).min(2 * SLICE_ROWS);
-        if !self.has_backlog && !self.is_turn_full() {
-            self.count_overhead(rows);
+        if self.try_admit(text_bytes) {
             return None;
         }
         basalt_runtime::sometimes!("turn: a statement waits for admission");
         let (completion, resolver) = spawner.completion();
-        self.admissions.push_back((resolver, rows));
+        self.admissions.push_back((resolver, statement_rows(text_bytes)));
         Some(completion)
+    }
+
+    /// Admits a statement that has `text_bytes` of SQL to parse if it may start now, and returns
+    /// whether it may.
+    #[inline]
+    pub fn try_admit(&self, text_bytes: usize) -> bool {
+        let has_room = !self.has_backlog && !self.is_turn_full();
+        if has_room {
+            self.count_overhead(statement_rows(text_bytes));
+        }
+        has_room
     }
 
     /// Wakes the task that is next in line for the rest of the turn, in which no task is ready.
@@ -146,6 +154,13 @@ impl SliceScheduler {
     pub fn has_waiters(&self) -> bool {
         !self.queue.is_empty() || self.due.is_some() || !self.admissions.is_empty()
     }
+}
+
+/// Returns the cost of starting a statement that has `text_bytes` of SQL to parse, in rows.
+#[inline]
+fn statement_rows(text_bytes: usize) -> usize {
+    // A text that costs more than a time slice is parsed in several.
+    STATEMENT_ROWS + (text_bytes / TEXT_BYTES_PER_ROW).min(2 * SLICE_ROWS)
 }
 
 /// The budget of a turn, in rows. This is a few milliseconds of work.

@@ -106,7 +106,7 @@ fn request_files(
 ) -> Result<Files> {
     let mut client = PeerClient::connect(peer, REQUEST_TIMEOUT, secrets, tls)?;
     client.send(&Msg::new(0, Body::Control { request: 1, command: Control::Diagnose(scope) }))?;
-    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
+    match client.receive::<Msg>(REQUEST_TIMEOUT)?.into_body() {
         Body::CommandReply { outcome: Ok(json), .. } => Ok(serde_json::from_str(&json)?),
         other => bail!("unexpected response from {peer}: {other:?}"),
     }

@@ -78,7 +78,7 @@ pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> 
     let is_verify = matches!(body, Body::Verify { .. });
     let timeout = if is_verify { VERIFY_TIMEOUT } else { REQUEST_TIMEOUT };
     client.send(&Msg::new(0, body))?;
-    match client.receive::<Msg>(timeout)?.body {
+    match client.receive::<Msg>(timeout)?.into_body() {
         Body::CommandReply { outcome: Ok(text), .. } => {
             print_stdout(&format!("{text}\n"));
             Ok(ExitCode::SUCCESS)

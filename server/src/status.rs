@@ -28,7 +28,7 @@ fn request_status(peer: &str, secrets: &Secrets, tls: Option<&PeerTls>) -> Resul
     let mut client = PeerClient::connect(peer, REQUEST_TIMEOUT, secrets, tls)?;
     let request = 1;
     client.send(&Msg::new(0, Body::Status { request }))?;
-    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
+    match client.receive::<Msg>(REQUEST_TIMEOUT)?.into_body() {
         Body::StatusReply { text, .. } if text.trim().is_empty() => {
             bail!("{peer} has not joined a cluster yet; see its log")
         }

@@ -102,7 +102,7 @@ impl Basalt {
 
     /// Returns the report in `msg`, if it is the reply to a verification that has found damage.
     pub fn damage_report(msg: &Msg) -> Option<&str> {
-        match &msg.body {
+        match msg.body() {
             Body::CommandReply { outcome: Err(error), .. }
                 if error.state == SqlState::DataCorrupted =>
             {
@@ -126,14 +126,14 @@ impl Basalt {
     /// Returns whether the message is a request, for whose response its sender waits. Both hops of
     /// a relayed request count, because the sender depends on the relay and on the recipient.
     pub fn is_call(msg: &Msg) -> bool {
-        let is_request = |msg: &Msg| matches!(msg.body, Body::Request(_));
-        let Body::Envelope(envelope) = &msg.body else { return is_request(msg) };
+        let is_request = |msg: &Msg| matches!(msg.body(), Body::Request(_));
+        let Body::Envelope(envelope) = msg.body() else { return is_request(msg) };
         Msg::decode(envelope.message.clone()).is_ok_and(|inner| is_request(&inner))
     }
 
     /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
     pub fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
-        match &msg.body {
+        match msg.body() {
             Body::Request(Request { id, kind, .. }) => {
                 Some(RpcMessage::Request { id: *id, step: protocol_step(kind)? })
             }

@@ -352,8 +352,8 @@ impl Cluster {
             }
             return;
         }
-        self.rpc_messages += u64::from(msg.body.is_rpc());
-        if let Body::Raft(messages) = &msg.body {
+        self.rpc_messages += u64::from(msg.body().is_rpc());
+        if let Body::Raft(messages) = msg.body() {
             let replicated = messages
                 .iter()
                 .filter(|(group, message)| *group != GroupId::RING && message.is_replication());

@@ -54,7 +54,8 @@ pub enum StopReason {
 #[derive(Clone, Debug)]
 pub enum Effect<M> {
     /// Sends a message, which is delivered as `Event::Peer`, even if the destination is this
-    /// instance. Messages may be lost, but are never reordered within one destination and lane.
+    /// instance. Messages may be lost. They are reordered within one destination and lane only when
+    /// the host replaces the connection that carries them.
     Send { to: PeerAddr, lane: Lane, msg: M },
     /// Sends bytes to a client, completely and in order while the connection lasts.
     /// `Event::Flushed` reports progress. The host buffers everything that the client has not read,

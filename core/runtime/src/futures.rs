@@ -19,7 +19,8 @@ pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// caller's stack frame, each page of which is probed at every poll.
 #[inline(never)]
 pub fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
-    Box::pin(create())
+    // Allocating first lets the compiler build the future in place instead of copying it there.
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
 }
 
 /// Suspends the task once, until a waker that it has already registered fires.

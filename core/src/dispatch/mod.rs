@@ -2,18 +2,17 @@
 
 mod feed;
 mod follower;
+pub mod incoming;
 mod shard;
 
 use std::pin::Pin;
-use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_consensus::raft::{MemberChange, ProposeError};
-use basalt_runtime::{Completion, Lane, PeerAddr};
-use basalt_session::{Interrupt, InterruptReason};
+use basalt_session::Interrupt;
 use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
@@ -23,101 +22,17 @@ use crate::backup_service::delegation;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::membership::resignation;
-use crate::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
-use crate::monitor::activity::is_large_report;
+use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::monitor::signals;
-use crate::query::forward;
+use crate::query::forward::guest_statement;
 use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
-use crate::transport::frames::Urgency;
-use crate::transport::inflight_requests::{self, InflightKey};
 use crate::txn::commit::forwarded_write::reject_outdated_write;
 use crate::txn::commit::{self, forwarded_write};
 use crate::txn::reads::follower_read_index;
-use crate::wait::{boxed, with_background, with_timeout};
-
-/// Starts a task that executes a request from the peer `from` and sends the response.
-pub fn spawn_request(
-    instance: &InstanceHandle,
-    state: &mut State,
-    from: PeerAddr,
-    request: Request,
-) {
-    // Register the request before its task runs, because a cancellation can arrive in this turn.
-    let (interrupted, waker) = state.env.spawner.completion();
-    let registration = state.rpc.inflight.begin(&from, request.id, state.env.now.mono, waker);
-    let task = handle_request(instance.clone(), from, request, registration, interrupted);
-    state.env.spawner.spawn(task);
-}
-
-async fn handle_request(
-    instance: InstanceHandle,
-    from: PeerAddr,
-    Request { id, kind, .. }: Request,
-    registration: (InflightKey, Rc<Interrupt>),
-    interrupted: Completion<()>,
-) {
-    let (key, interrupt) = registration;
-    // A waiting request notices its interrupt only when its task is polled. Until then it would
-    // stay in a lock queue, and could acquire the lock for a statement that has already failed.
-    let wake_on_interrupt = async {
-        interrupted.await;
-        std::future::pending().await
-    };
-    let may_defer = kind.response_may_be_deferred();
-    let is_retransmitted =
-        kind.is_retransmitted(|id| instance.borrow().replicas.has_open_draft(id));
-    if starts_statement(&kind) {
-        let admitted = {
-            let env = &mut instance.borrow_mut().env;
-            env.scheduler.admit(&env.spawner, 0)
-        };
-        // The wait precedes every check, so it has the same effect as a delay in the network.
-        if let Some(admitted) = admitted {
-            admitted.await;
-        }
-    }
-    let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
-    let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
-    if interrupt.reason() == Some(InterruptReason::Disconnected)
-        && matches!(kind, ResponseKind::NotLeader(_))
-    {
-        // The caller assumes that the request had no effect, but it may have buffered some writes.
-        instance.borrow_mut().abort_transactions_of(&from);
-    }
-    instance.borrow_mut().rpc.inflight.end(key);
-    if is_retransmitted {
-        instance.borrow_mut().rpc.request_dedup.keep_response(&from, id, &kind);
-    }
-    if may_defer && matches!(kind, ResponseKind::Done) {
-        let State { rpc, env, replicas, .. } = &mut *instance.borrow_mut();
-        let body = Body::Response(Response { id, kind });
-        return rpc.add_to_frame(env, replicas, from, body, Urgency::Deferred);
-    }
-    // A long result must not delay heartbeats and commits.
-    let lane = match &kind {
-        ResponseKind::Batch(_)
-        | ResponseKind::FileChunk(_)
-        | ResponseKind::FeedPage(_)
-        | ResponseKind::CopiedRows(_) => Lane::Bulk,
-        ResponseKind::Activity(report) if is_large_report(report) => Lane::Bulk,
-        _ => Lane::Fast,
-    };
-    instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
-}
-
-/// Returns whether `kind` is a client's statement, which is admitted like that of a local session.
-fn starts_statement(kind: &RequestKind) -> bool {
-    match kind {
-        RequestKind::Write { request, .. } => starts_statement(request),
-        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. } => {
-            true
-        }
-        _ => false,
-    }
-}
+use crate::wait::{boxed, with_timeout};
 
 /// Executes a request and returns its response. A request for a group's leader returns `NotLeader`
 /// if this instance is not that leader.
@@ -145,16 +60,13 @@ pub async fn dispatch(
             if !instance.borrow().follows_group(group) {
                 return ResponseKind::NotLeader(None);
             }
-            boxed(|| forward::run_forwarded(instance, &statement, None, interrupt)).await
+            boxed(|| guest_statement::run(instance, &statement, None, interrupt)).await
         }
         RequestKind::Statement { group, statement } => {
-            if !is_leader_of(instance, group)
-                || !instance.borrow().replicas.caught_up
-                || basalt_runtime::buggify!("serve: spurious NotLeader response")
-            {
+            if !accepts_statements(instance, group) {
                 return not_leader(instance, group);
             }
-            boxed(|| forward::run_forwarded(instance, &statement, write_id, interrupt)).await
+            boxed(|| guest_statement::run(instance, &statement, write_id, interrupt)).await
         }
         RequestKind::Batch { group, batch } => {
             if !instance.borrow().serves_group(group) || !instance.borrow().replicas.caught_up {
@@ -347,6 +259,13 @@ pub async fn dispatch(
             boxed(|| signals::receive(instance, pid, &signal, interrupt)).await
         }
     }
+}
+
+/// Returns whether this instance executes the statements that are forwarded to the leader of `group`.
+fn accepts_statements(instance: &InstanceHandle, group: GroupId) -> bool {
+    is_leader_of(instance, group)
+        && instance.borrow().replicas.caught_up
+        && !basalt_runtime::buggify!("serve: spurious NotLeader response")
 }
 
 fn is_leader_of(instance: &InstanceHandle, group: GroupId) -> bool {

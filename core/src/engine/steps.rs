@@ -138,10 +138,10 @@ pub(super) async fn run(
         let progress = match step {
             Step::Route => Continue(Routed(dispatcher.choose_route()?)),
             Step::Follower => dispatcher.offer_to_followers(rows).await?,
-            Step::Point | Step::Local => dispatcher.run_locally(rows).await?,
+            Step::Point | Step::Local => boxed(|| dispatcher.run_locally(rows)).await?,
             Step::Forward(group) => dispatcher.forward(group, rows).await?,
             Step::Distribute => dispatcher.distribute(rows).await?,
-            Step::Wait(delay) => dispatcher.wait(delay).await?,
+            Step::Wait(delay) => boxed(|| dispatcher.wait(delay)).await?,
             Step::Fail(Failure::NoLeader(group)) => return Err(no_leader(group)),
             Step::Fail(Failure::OutcomeUnknown) => return Err(outcome_unknown()),
         };

@@ -6,7 +6,7 @@
 //! tag       u8       the variant of `Body`
 //! body               the variant's fields, in declaration order
 //! catalog   varint   only in a request or response
-//! riders    list     only in a request or response: the tag and body of each
+//! earlier   list     only in a request or response: the tag and body of each earlier item
 //! ```
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
@@ -54,9 +54,9 @@ pub struct Msg {
     /// The highest catalog version that the sender of a request or response knows of. It is 0 in
     /// other messages.
     pub catalog: CatalogVersion,
-    pub body: Body,
-    /// The requests and responses that precede `body` in its [frame](crate::transport::frames).
-    pub riders: Vec<Body>,
+    /// One body, or the requests and responses of a [frame](crate::transport::frames) in their
+    /// order. It is never empty. A body is large, and would otherwise be copied with every event.
+    pub items: Vec<Body>,
 }
 
 /// The payload of a peer message.
@@ -213,7 +213,17 @@ impl Body {
 impl Msg {
     /// Creates a message that reports no catalog version. `cluster` is a [tag](Msg::cluster_tag).
     pub fn new(cluster: u64, body: Body) -> Msg {
-        Msg { cluster, catalog: CatalogVersion(0), body, riders: Vec::new() }
+        Msg { cluster, catalog: CatalogVersion(0), items: vec![body] }
+    }
+
+    /// Returns the only body of the message, or the last item of its frame.
+    pub fn body(&self) -> &Body {
+        self.items.last().expect("a message has a body")
+    }
+
+    /// Takes the result of [`Msg::body`] out of the message.
+    pub fn into_body(mut self) -> Body {
+        self.items.pop().expect("a message has a body")
     }
 
     /// Returns the tag that identifies `cluster` in messages: the first 8 bytes of its UUID.
@@ -226,8 +236,9 @@ impl Msg {
     }
 
     fn write(&self, w: &mut Writer) {
+        let (body, earlier) = self.items.split_last().expect("a message has a body");
         w.u64(self.cluster);
-        match &self.body {
+        match body {
             Body::Raft(messages) => {
                 w.u8(1);
                 w.list(messages, |w, (group, message)| {
@@ -243,7 +254,7 @@ impl Msg {
                 w.u8(3);
                 reply.write(w);
             }
-            Body::Request(_) | Body::Response(_) => self.body.write_rpc(w),
+            Body::Request(_) | Body::Response(_) => body.write_rpc(w),
             Body::SnapshotPull(pull) => {
                 w.u8(6);
                 w.varint(pull.group.0);
@@ -341,9 +352,9 @@ impl Msg {
                 w.option(cluster.as_deref(), Writer::str);
             }
         }
-        if self.body.is_rpc() {
+        if body.is_rpc() {
             self.catalog.write(w);
-            w.list(&self.riders, |w, rider| rider.write_rpc(w));
+            w.list(earlier, |w, item| item.write_rpc(w));
         }
     }
 
@@ -415,13 +426,15 @@ impl Msg {
             },
             tag => return r.unknown_tag(tag),
         };
-        let mut msg = Msg::new(cluster, body);
-        if msg.body.is_rpc() {
-            msg.catalog = Wire::read(&mut r)?;
-            msg.riders = r.list(|r| Body::read_rpc(r.u8()?, r))?;
+        let (mut catalog, mut items) = (CatalogVersion(0), Vec::new());
+        if body.is_rpc() {
+            catalog = Wire::read(&mut r)?;
+            items = r.list(|r| Body::read_rpc(r.u8()?, r))?;
         }
         r.finish()?;
-        Ok(msg)
+        items.reserve_exact(1);
+        items.push(body);
+        Ok(Msg { cluster, catalog, items })
     }
 }
 

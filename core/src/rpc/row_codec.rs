@@ -85,10 +85,11 @@ impl ResultWriter {
         self.spool.split_off()
     }
 
-    /// Returns the blocks of all rows.
-    pub fn finish(mut self) -> Spool {
+    /// Returns the column types, and the blocks of all rows.
+    #[inline]
+    pub fn into_parts(mut self) -> (Vec<SqlType>, Spool) {
         self.spool.push_last(self.block.into_bytes());
-        self.spool
+        (self.types, self.spool)
     }
 }
 

@@ -6,7 +6,6 @@
 //! turn. The items of a frame are handled in the order in which they were sent.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use basalt_runtime::{Mono, PeerAddr};
@@ -18,6 +17,8 @@ const DELAY_MAX: Duration = Duration::from_millis(5);
 /// The number of items, and their size in bytes, at which a frame is sent at once.
 pub const FRAME_ITEMS_MAX: usize = 256;
 pub const FRAME_BYTES_MAX: usize = 32 << 10;
+/// The number of items for which a new frame has room.
+const FIRST_CAPACITY: usize = 4;
 
 /// The time by which an item is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +31,8 @@ pub enum Urgency {
 /// The unsent items for one peer.
 #[derive(Debug)]
 pub struct Frame {
-    /// The items before `last`, oldest first.
-    pub earlier: Vec<Body>,
-    pub last: Body,
+    /// The items, oldest first. There is at least one.
+    pub items: Vec<Body>,
     bytes: usize,
     due: Mono,
 }
@@ -46,6 +46,7 @@ pub struct Frames {
 impl Frames {
     /// Adds `body`, a request or a response of `bytes` bytes, to the frame for `to`. Returns whether
     /// that frame is now full, in which case the caller must [take](Frames::take) and send it.
+    #[inline]
     pub fn push(
         &mut self,
         to: &PeerAddr,
@@ -56,18 +57,16 @@ impl Frames {
     ) -> bool {
         assert!(body.is_rpc(), "a frame has only requests and responses");
         let due = if urgency == Urgency::Deferred { now + DELAY_MAX } else { now };
-        let frame = match self.waiting.entry(to.clone()) {
-            Entry::Vacant(entry) => {
-                entry.insert(Frame { earlier: Vec::new(), last: body, bytes, due })
-            }
-            Entry::Occupied(entry) => {
-                let frame = entry.into_mut();
-                frame.earlier.push(std::mem::replace(&mut frame.last, body));
-                (frame.bytes, frame.due) = (frame.bytes + bytes, frame.due.min(due));
-                frame
+        let frame = match self.waiting.get_mut(to) {
+            Some(frame) => frame,
+            None => {
+                let empty = Frame { items: Vec::with_capacity(FIRST_CAPACITY), bytes: 0, due };
+                self.waiting.entry(to.clone()).or_insert(empty)
             }
         };
-        frame.earlier.len() + 1 >= FRAME_ITEMS_MAX || frame.bytes >= FRAME_BYTES_MAX
+        frame.items.push(body);
+        (frame.bytes, frame.due) = (frame.bytes + bytes, frame.due.min(due));
+        frame.items.len() >= FRAME_ITEMS_MAX || frame.bytes >= FRAME_BYTES_MAX
     }
 
     /// Removes and returns the frame for `to`, if there is one.

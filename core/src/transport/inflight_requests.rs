@@ -51,6 +51,9 @@ pub struct InflightKey(usize);
 pub struct InflightRequests {
     running: Slab<InflightRequest>,
     next_keepalive: Mono,
+    /// The number of requests that have ever been registered.
+    #[cfg(feature = "testing")]
+    pub registered: u64,
 }
 
 impl InflightRequests {
@@ -63,6 +66,10 @@ impl InflightRequests {
         now: Mono,
         waker: Resolver<()>,
     ) -> (InflightKey, Rc<Interrupt>) {
+        #[cfg(feature = "testing")]
+        {
+            self.registered += 1;
+        }
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;

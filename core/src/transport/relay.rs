@@ -198,7 +198,7 @@ impl RpcState {
             return None;
         }
         match Msg::decode(envelope.message) {
-            Ok(Msg { body: Body::Envelope(_) | Body::Hello(_), .. }) => None,
+            Ok(msg) if matches!(msg.body(), Body::Envelope(_) | Body::Hello(_)) => None,
             Ok(msg) => {
                 let from = PeerAddr::new(envelope.from.as_str());
                 if let Some(id) = self.instance_at(replicas, &from) {

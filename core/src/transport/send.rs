@@ -1,6 +1,6 @@
 //! Sending messages to peers, and tracking their addresses and links.
 
-use basalt_base::{GroupId, InstanceId};
+use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft;
 use basalt_runtime::{Completion, Effect, Lane, Mono, PeerAddr};
@@ -88,6 +88,7 @@ impl RpcState {
     }
 
     /// Adds `body`, a request or a response, to the [frame](super::frames) for the peer at `to`.
+    #[inline]
     pub fn add_to_frame(
         &mut self,
         env: &mut Env,
@@ -117,13 +118,14 @@ impl RpcState {
     }
 
     fn send_frame(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, frame: Frame) {
-        let msg = Msg { riders: frame.earlier, ..Msg::new(env.cluster_tag(), frame.last) };
+        let msg =
+            Msg { cluster: env.cluster_tag(), catalog: CatalogVersion(0), items: frame.items };
         self.transmit(env, replicas, to, Lane::Fast, msg);
     }
 
     /// Hands `msg` to the host.
     fn transmit(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, lane: Lane, mut msg: Msg) {
-        if msg.body.is_rpc() {
+        if msg.body().is_rpc() {
             msg.catalog = replicas.known_catalog_version();
         }
         env.collector.record_message(&msg);

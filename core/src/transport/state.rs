@@ -1,6 +1,6 @@
 //! The state of the RPC layer: requests in both directions, and routes to peers and leaders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
@@ -17,12 +17,14 @@ use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
-use crate::message::BootId;
+use crate::message::{BootId, Request};
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
     pub requests: PendingRequests,
     pub request_dedup: RequestDedup,
+    /// The requests that have arrived in this turn and have not started, with their senders.
+    pub arrived: VecDeque<(PeerAddr, Request)>,
     pub inflight: InflightRequests,
     pub streams: Rc<Streams>,
     pub sent_templates: SentTemplates,
@@ -68,6 +70,7 @@ impl RpcState {
         RpcState {
             requests: PendingRequests::new(boot.0),
             request_dedup: RequestDedup::new(boot),
+            arrived: VecDeque::new(),
             inflight: InflightRequests::default(),
             streams: Rc::new(Streams::new(boot.0)),
             sent_templates: SentTemplates::new(boot.0),

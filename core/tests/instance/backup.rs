@@ -378,7 +378,7 @@ impl Session for RepeatingCluster {
         // Let the other session check its position, and stop it before it opens a draft.
         let opens_draft = |(_, event): &(usize, Event<Msg>)| {
             let Event::Peer { msg, .. } = event else { return false };
-            matches!(msg.body, Body::Request(Request { kind: RequestKind::Ring { .. }, .. }))
+            matches!(msg.body(), Body::Request(Request { kind: RequestKind::Ring { .. }, .. }))
         };
         while !world.is_ready(1, other) && !world.delayed.iter().any(opens_draft) {
             world.deliver_delayed();

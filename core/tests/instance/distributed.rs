@@ -912,7 +912,8 @@ fn late_duplicate_of_a_handover_does_not_change_the_bucket_map() {
         world.nodes[1].delay_requests_to = Some(0);
         world.run(Duration::from_millis(10));
         for (_, event) in &world.delayed {
-            if let Event::Peer { msg: Msg { body: Body::Request(request), .. }, .. } = event
+            if let Event::Peer { msg, .. } = event
+                && let Body::Request(request) = msg.body()
                 && let RequestKind::Ring { entry } = &request.kind
                 && let Ok(entry @ RingEntry::SetBucketOwner { .. }) =
                     RingEntry::decode(entry.clone())

@@ -640,11 +640,9 @@ fn request_is_canceled_in_the_turn_of_its_arrival() {
     world.query(follower, CONN, "select pg_sleep(60) from t");
     world.run(Duration::from_millis(10));
     let (_, event) = world.delayed.pop().unwrap();
-    let Event::Peer { from, msg: Msg { cluster, body: Body::Request(request), .. } } = &event
-    else {
-        panic!("only requests are delayed");
-    };
-    let msg = Msg::new(*cluster, Body::CancelRequest { request: request.id });
+    let Event::Peer { from, msg } = &event else { panic!("only messages are delayed") };
+    let Body::Request(request) = msg.body() else { panic!("only requests are delayed") };
+    let msg = Msg::new(msg.cluster, Body::CancelRequest { request: request.id });
     let cancel = Event::Peer { from: from.clone(), msg };
     world.push(leader, 0, NodeInput::Events(vec![event, cancel]));
     world.run(Duration::from_secs(1));

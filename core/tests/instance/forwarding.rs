@@ -177,3 +177,26 @@ fn the_statements_of_one_turn_share_a_message_to_their_leader() {
     assert!(conns.iter().all(|conn| world.received(0, *conn, "<100>")));
     assert_eq!(sent(&world), before.map(|count| count + 1));
 }
+
+#[test]
+fn forwarded_statement_gets_a_task_only_if_it_waits() {
+    const STATEMENTS: u64 = 20;
+    let mut world = three_of_factor_one();
+    world.connect(FORWARDER, CONN);
+    let create = "create table t (id int primary key, v int); insert into t values (1, 7)";
+    world.expect(FORWARDER, CONN, &[(create, "INSERT 0 1")]);
+    let mut tasks_for = |sql: &str, tag: &str| {
+        // The first execution is planned in a task.
+        world.expect(FORWARDER, CONN, &[(sql, tag)]);
+        let before = world.state(0, |state| state.rpc.inflight.registered);
+        for _ in 0..STATEMENTS {
+            world.expect(FORWARDER, CONN, &[(sql, tag)]);
+        }
+        world.state(0, |state| state.rpc.inflight.registered) - before
+    };
+    // The instances also exchange a few requests of their own.
+    assert!(tasks_for("select v from t where id = 1", "SELECT 1") < STATEMENTS / 2);
+    assert!(tasks_for("select sum(v) from t", "SELECT 1") < STATEMENTS / 2);
+    // An autocommit write waits for its log entry.
+    assert!(tasks_for("update t set v = v + 1 where id = 1", "UPDATE 1") >= STATEMENTS);
+}

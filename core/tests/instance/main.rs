@@ -502,7 +502,7 @@ fn ring_reached_request_times_out() {
     let before = world.usage(0);
     let subject = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
     let (from, request) = (PeerAddr::new("i2:3301"), Request { id: 7, boot: None, kind: subject });
-    basalt_core::internals::dispatch::spawn_request(
+    basalt_core::internals::dispatch::incoming::spawn_request(
         &instance,
         &mut instance.borrow_mut(),
         from,

@@ -106,8 +106,8 @@ fn a_paused_coordinator_does_not_take_a_forgotten_commit_for_an_abort() {
     // The coordinator repeats its request, which is delayed for as long as it pauses.
     let is_repeated = |(_, event): &(usize, Event<Msg>)| {
         let Event::Peer { msg, .. } = event else { return false };
-        matches!(msg.body, Body::Request(Request { boot: Some(_), .. }))
-            && matches!(shard_request(&msg.body), Some(ShardRequest::Decide { .. }))
+        matches!(msg.body(), Body::Request(Request { boot: Some(_), .. }))
+            && matches!(shard_request(msg.body()), Some(ShardRequest::Decide { .. }))
     };
     while !world.delayed.iter().any(is_repeated) {
         assert!(!world.is_ready(1, B), "{:?}", world.response(1, B));
@@ -123,7 +123,7 @@ fn a_paused_coordinator_does_not_take_a_forgotten_commit_for_an_abort() {
     let is_answer = |input: &NodeInput| {
         let NodeInput::Event(event) = input else { return false };
         let Event::Peer { msg, .. } = &**event else { return false };
-        matches!(msg.body, Body::Response(Response { kind: ResponseKind::Failed(_), .. }))
+        matches!(msg.body(), Body::Response(Response { kind: ResponseKind::Failed(_), .. }))
     };
     let deadline = world.now + 1_000 * MS;
     while !is_answer(&world.inputs[&world.queue.peek().unwrap().0.1].2) {

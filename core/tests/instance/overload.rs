@@ -65,7 +65,7 @@ fn forwarded_statements_share_the_budget_of_a_turn() {
     world.nodes[follower].delay_requests_to = None;
     let requests: Vec<_> = world.delayed.drain(..).map(|(_, event)| event).collect();
     let items = |event: &Event<Msg>| match event {
-        Event::Peer { msg, .. } => msg.riders.len() + 1,
+        Event::Peer { msg, .. } => msg.items.len(),
         _ => 0,
     };
     assert!(requests.iter().map(items).sum::<usize>() as u64 >= SESSIONS);

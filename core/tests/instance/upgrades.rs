@@ -231,7 +231,8 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
         world.run(Duration::from_millis(20));
         let mut changed = 0;
         for (_, event) in &mut world.delayed {
-            if let Event::Peer { msg: Msg { body: Body::Request(request), .. }, .. } = event
+            if let Event::Peer { msg, .. } = event
+                && let Some(Body::Request(request)) = msg.items.last_mut()
                 && let RequestKind::Statement { statement, .. } = &mut request.kind
             {
                 let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());

@@ -306,14 +306,14 @@ impl World {
     pub fn apply_effect(&mut self, from: usize, effect: Effect<Msg>) {
         match effect {
             Effect::Send { to, msg, .. } if *to.0 == *"operator" => {
-                self.operator_replies.push(msg.body);
+                self.operator_replies.push(msg.into_body());
             }
             Effect::Send { to, msg, .. } => {
                 let Some(at) = self.nodes.iter().position(|n| *n.config.address == *to.0) else {
                     return;
                 };
-                self.rpc_messages += u32::from(msg.body.is_rpc());
-                for item in msg.riders.iter().chain([&msg.body]) {
+                self.rpc_messages += u32::from(msg.body().is_rpc());
+                for item in &msg.items {
                     if let Body::Request(Request { boot: Some(_), kind, .. }) = item
                         && matches!(kind, RequestKind::WaitRingApplied { .. })
                     {
@@ -329,12 +329,12 @@ impl World {
                 let mut bytes = Vec::new();
                 msg.encode(&mut bytes);
                 let mut msg = Msg::decode(Bytes::from(bytes)).unwrap();
-                if let Body::Raft(messages) = &mut msg.body {
+                if let [Body::Raft(messages)] = &mut msg.items[..] {
                     messages.retain(|(group, m)| !(self.nodes[at].drops_raft)(*group, m));
                 }
                 let address = PeerAddr::new(self.nodes[from].config.address.as_str());
                 let is_delayed = self.nodes[from].delay_requests_to == Some(at)
-                    && matches!(msg.body, Body::Request(_));
+                    && matches!(msg.body(), Body::Request(_));
                 let event = Event::Peer { from: address, msg };
                 if is_delayed {
                     self.delayed.push((at, event));
@@ -636,9 +636,7 @@ pub fn audit(world: &mut World) -> usize {
 fn without_dropped(mut msg: Msg, drops: fn(&Body) -> bool) -> Option<Msg> {
     let is_deferred =
         |item: &Body| matches!(item, Body::Request(request) if request.kind.may_be_deferred());
-    let mut items = std::mem::take(&mut msg.riders);
-    items.push(msg.body);
-    let has_urgent = !items.iter().all(is_deferred);
-    items.retain(|item| has_urgent && is_deferred(item) || !drops(item));
-    Some(Msg { body: items.pop()?, riders: items, ..msg })
+    let has_urgent = !msg.items.iter().all(is_deferred);
+    msg.items.retain(|item| has_urgent && is_deferred(item) || !drops(item));
+    (!msg.items.is_empty()).then_some(msg)
 }

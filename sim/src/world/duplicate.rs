@@ -108,7 +108,7 @@ impl World<'_> {
         };
         let from = self.hosts[usize::from(host)].config.address.clone();
         duplicate.inbox.push(Event::Peer { from, msg: msg.clone() });
-        if matches!(msg.body, Body::Raft(_)) {
+        if matches!(msg.body(), Body::Raft(_)) {
             let message = format!("n{} takes a copy for n{}", host + 1, duplicate.original + 1);
             self.fail(Check::Identity, message);
         }

@@ -67,7 +67,6 @@ pub struct Host {
 }
 
 /// An input that is waiting for a process's next turn.
-#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every event")]
 pub enum InboxItem {
     Event(Event<Msg>),
     /// A peer message that has not been decoded yet.

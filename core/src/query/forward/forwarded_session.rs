@@ -124,6 +124,14 @@ pub async fn resolve(
     Ok(ResolvedStatement { context, prepared, params })
 }
 
+/// Returns what [`resolve`] would, or `None` if that would have to wait, to plan or to fail.
+pub fn try_resolve(state: &mut State, forwarded: &ForwardedStatement) -> Option<ResolvedStatement> {
+    let template = forwarded.template.as_deref().filter(|_| !state.replicas.is_catalog_behind())?;
+    let (context, prepared) = remembered(state, forwarded, template)?;
+    let params = decode_parameters(&template.parameter_types, &forwarded.parameters).ok()?;
+    Some(ResolvedStatement { context, prepared, params })
+}
+
 /// Builds the session of `forwarded` from its `template` and plans it, and remembers both. Has the
 /// errors of [`resolve`].
 async fn plan(

@@ -312,8 +312,8 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
 
 fn round_trip(body: Body) {
     let catalog = CatalogVersion(if body.is_rpc() { 300 } else { 0 });
-    let riders = if body.is_rpc() { vec![body.clone()] } else { Vec::new() };
-    let msg = Msg { cluster: 7, catalog, body, riders };
+    let items = if body.is_rpc() { vec![body.clone(), body] } else { vec![body] };
+    let msg = Msg { cluster: 7, catalog, items };
     let mut bytes = Vec::new();
     msg.encode(&mut bytes);
     assert_eq!(Msg::decode(Bytes::from(bytes)).unwrap(), msg);
@@ -567,7 +567,7 @@ fn every_body_round_trips() {
 fn messages_of_a_newer_release_decode_as_unsupported() {
     let decode = |format: u8, rest: &[u8]| {
         let bytes = [&[format, 7, 0, 0, 0, 0, 0, 0, 0], rest].concat();
-        Msg::decode(bytes.into()).map(|msg| (msg.cluster, msg.body))
+        Msg::decode(bytes.into()).map(|msg| (msg.cluster, msg.into_body()))
     };
     let unsupported = |request| Ok((7, Body::Unsupported { request }));
     assert_eq!(decode(1, &[REQUEST, 9, 0, 255, 1, 2]), unsupported(Some(9)));

@@ -11,7 +11,7 @@ fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> Bytes {
     let spool = SpoolSpace::in_memory(&Budget::unlimited()).spool();
     let mut writer = ResultWriter::new(types.to_vec(), spool);
     rows.iter().for_each(|row| writer.row(row).unwrap());
-    writer.finish().pop_small(usize::MAX).unwrap()
+    writer.into_parts().1.pop_small(usize::MAX).unwrap()
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn results_share_a_memory_limit_and_a_restart_releases_theirs() {
     assert_eq!(second.row(&row).unwrap_err().state, SqlState::OutOfMemory);
     second.restart();
     first.row(&row).unwrap();
-    assert!(second.finish().is_empty());
-    let spool = first.finish();
+    assert!(second.into_parts().1.is_empty());
+    let spool = first.into_parts().1;
     assert!((2 << 20..3 << 20).contains(&budget.used()), "{}", budget.used());
     drop(spool);
     assert_eq!(budget.used(), 0);

@@ -1,0 +1,373 @@
+//! The execution of a statement that another instance has forwarded.
+//!
+//! ```text
+//!   resolve its session and plan ─► attempt it within the turn ─┬► Ended
+//!                                                               ├► Committing ─► Ended
+//!                                                               └► Unfinished ─► Committing or Ended
+//! ```
+//! [`try_start`] takes the first two steps if neither has to wait, and [`finish`] takes the others.
+//! [`run`] takes all of them, and waits wherever it has to.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use basalt_base::format::FormatVersion;
+use basalt_base::{SqlError, SqlResult};
+use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_exec::{RowSink, Spool};
+use basalt_plan::Prepared;
+use basalt_runtime::Completion;
+use basalt_session::settings::SettingOverrides;
+use basalt_session::{Call, Interrupt, SessionSequences};
+use basalt_shard::txn::receipts::WriteId;
+
+use super::forwarded_rows::Outbox;
+use super::forwarded_session::{ResolvedStatement, resolve, try_resolve};
+use crate::errors::outcome_unknown;
+use crate::message::stream::{Shipment, StreamRef};
+use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind};
+use crate::query::local::attempt::StatementResult;
+use crate::query::local::{self, on_follower};
+use crate::query::planning::{Specialization, specialize};
+use crate::query::statement::Statement;
+use crate::query::statement::receipt_source::ReceiptSource;
+use crate::query::statement::side_effects::SideEffects;
+use crate::rpc::row_codec::ResultWriter;
+use crate::state::{InstanceHandle, State};
+use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
+use crate::txn::commit::roll_back_in_slices;
+use crate::txn::reads::follower_read_index::catch_up_with_catalog;
+use crate::txn::reads::read_age::position_report;
+use crate::wait::boxed;
+
+/// The state of a forwarded statement after an attempt to execute it.
+#[expect(clippy::large_enum_variant, reason = "most statements end in their first attempt")]
+pub enum Progress {
+    Ended(ResponseKind),
+    /// The response reflects a log entry that has not committed yet.
+    Committing(Box<PendingResponse>, Completion<EntryOutcome>),
+    /// The statement has had no effect, because it must wait or needs more than one time slice.
+    Unfinished(Box<GuestStatement>),
+}
+
+/// Executes a statement forwarded by another instance, and returns the response once everything
+/// that it reflects is committed. `id` identifies an autocommit write in the log.
+pub async fn run(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let progress = match plan(instance, forwarded, interrupt).await {
+        Ok(Some(resolved)) => start(instance, forwarded, id, resolved, interrupt),
+        Ok(None) => return ResponseKind::NotLeader(None),
+        Err(error) => return ResponseKind::Failed(error),
+    };
+    finish(instance, progress, interrupt).await
+}
+
+/// Starts a statement on the leader as [`run`] does. Returns `None`, with no rows changed, if the
+/// statement would have to wait or to be planned first.
+pub fn try_start(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
+) -> Option<Progress> {
+    let resolved = {
+        let state = &mut *instance.borrow_mut();
+        if forwarded.follower.is_some() {
+            return None;
+        }
+        if let Some(progress) = forwarded.transaction
+            && (state.transactions.has_unfinished_rollback(progress.id)
+                || state.transactions.roll_back_slice(progress))
+        {
+            return None;
+        }
+        let mut resolved = try_resolve(state, forwarded)?;
+        if resolved.prepared.procedural.is_some() {
+            return None;
+        }
+        match state.specialize_in_turn(&resolved.context, &resolved.prepared, &resolved.params) {
+            Specialization::Unchanged => {}
+            Specialization::Better(plan) => resolved.prepared = plan,
+            Specialization::TooCostly(_) => return None,
+        }
+        resolved
+    };
+    Some(start(instance, forwarded, id, resolved, &Interrupt::default()))
+}
+
+/// Continues a statement that has made `progress`, and returns its response.
+pub async fn finish(
+    instance: &InstanceHandle,
+    mut progress: Progress,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    loop {
+        progress = match progress {
+            Progress::Ended(response) => return response,
+            Progress::Unfinished(guest) => {
+                let executed = boxed(|| guest.execute(instance, interrupt)).await;
+                match executed {
+                    Some(result) => guest.conclude(&mut instance.borrow_mut(), result),
+                    None => return ResponseKind::NotLeader(None),
+                }
+            }
+            Progress::Committing(pending, commit) => {
+                return match commit.await {
+                    Some(EntryOutcome::Committed) => pending.release(&instance.borrow()),
+                    // The entry was overwritten, so the statement had no effect and is retried on
+                    // the next leader.
+                    Some(EntryOutcome::Overwritten) => ResponseKind::NotLeader(None),
+                    _ if !pending.commits => ResponseKind::NotLeader(None),
+                    _ => ResponseKind::Failed(outcome_unknown()),
+                };
+            }
+        };
+    }
+}
+
+/// Returns the session and the best plan for a forwarded statement, or `None` if this instance
+/// cannot serve it as the follower that it is meant for.
+async fn plan(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    interrupt: &Interrupt,
+) -> SqlResult<Option<ResolvedStatement>> {
+    if forwarded.follower.is_some() {
+        // Planning would wait for the catalog as long as for a leader, although another replica can
+        // serve a follower's read.
+        if !boxed(|| catch_up_with_catalog(instance, interrupt)).await {
+            return interrupt.check().map(|()| None);
+        }
+    } else if let Some(progress) = forwarded.transaction {
+        roll_back_in_slices(instance, progress).await;
+    }
+    let ResolvedStatement { context, prepared, params } =
+        resolve(instance, forwarded, interrupt).await?;
+    if prepared.procedural.is_some() {
+        // The sender would not have forwarded a statement that it knew to run user code.
+        return Err(SqlError::table_changed());
+    }
+    let better = specialize(instance, &context, &prepared, &params, interrupt).await;
+    Ok(Some(ResolvedStatement { context, prepared: better.unwrap_or(prepared), params }))
+}
+
+/// Makes the first attempt at `forwarded`, whose session and plan are `resolved`.
+fn start(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
+    resolved: ResolvedStatement,
+    interrupt: &Interrupt,
+) -> Progress {
+    let state = &mut *instance.borrow_mut();
+    if forwarded.follower.is_none() && !state.can_run_locally(&resolved.prepared) {
+        return Progress::Ended(ResponseKind::NotLeader(None));
+    }
+    let guest = GuestStatement::new(state, forwarded, id, resolved);
+    if forwarded.follower.is_none() {
+        let attempt = {
+            let outbox = Outbox::new(instance, guest.inbox, &guest.rows);
+            let prepared = &guest.resolved.prepared;
+            try_execute(state, prepared, guest.statement(), interrupt, &mut outbox.sink())
+        };
+        match attempt {
+            Poll::Ready(result) => return guest.conclude(state, result),
+            Poll::Pending => guest.rows.borrow_mut().restart(),
+        }
+    }
+    Progress::Unfinished(Box::new(guest))
+}
+
+/// A forwarded statement with its session, its plan and the rows that it has produced.
+pub struct GuestStatement {
+    resolved: ResolvedStatement,
+    /// The ID under which an autocommit write is logged.
+    id: Option<WriteId>,
+    /// The snapshot to read, if this instance serves the statement as a follower.
+    follower: Option<QuerySnapshot>,
+    inbox: Option<StreamRef>,
+    side_effects: SideEffects,
+    rows: RefCell<ResultWriter>,
+    /// The session's `SET` values before the statement.
+    overrides: SettingOverrides,
+}
+
+impl GuestStatement {
+    #[inline]
+    fn new(
+        state: &State,
+        forwarded: &ForwardedStatement,
+        id: Option<WriteId>,
+        resolved: ResolvedStatement,
+    ) -> GuestStatement {
+        let side_effects = SideEffects::default();
+        side_effects.random.start(forwarded.random_seed);
+        for (sequence, values) in &forwarded.sequence_values {
+            side_effects.sequence_values.borrow_mut().insert(*sequence, values.clone());
+        }
+        let columns = resolved.prepared.columns.as_deref().unwrap_or(&[]);
+        let types = columns.iter().map(|column| column.ty).collect();
+        let spool = state.env.spool_space(&resolved.context.memory).spool();
+        let rows = RefCell::new(ResultWriter::new(types, spool));
+        let overrides = resolved.context.settings.borrow().overrides();
+        let (follower, inbox) = (forwarded.follower, forwarded.inbox);
+        GuestStatement { resolved, id, follower, inbox, side_effects, rows, overrides }
+    }
+
+    /// Returns the session's `currval` and `lastval` state, if the statement uses sequences.
+    fn sequences(&self) -> Option<&RefCell<SessionSequences>> {
+        let ResolvedStatement { context, prepared, .. } = &self.resolved;
+        prepared.access.effects.uses_sequences.then_some(&*context.sequences)
+    }
+
+    fn statement(&self) -> Statement<'_> {
+        let ResolvedStatement { context, prepared, params } = &self.resolved;
+        let (side_effects, sequences) = (&self.side_effects, self.sequences());
+        let receipt =
+            self.id.map(|id| ReceiptSource { id, rows: &self.rows, sequences, side_effects });
+        Statement { prepared, params, context, side_effects, receipt }
+    }
+
+    /// Executes the statement, which may wait and may deliver rows to its inbox before it ends.
+    /// Returns `None` if this instance cannot serve it, or if a delivery has failed.
+    async fn execute(
+        &self,
+        instance: &InstanceHandle,
+        interrupt: &Interrupt,
+    ) -> Option<StatementResult> {
+        let (statement, outbox) = (self.statement(), Outbox::new(instance, self.inbox, &self.rows));
+        let sink = &mut outbox.sink();
+        let running = pin!(async {
+            match self.follower {
+                None => local::run(instance, statement, interrupt, sink).await,
+                Some(snapshot) => {
+                    let running = on_follower::run(instance, statement, snapshot, interrupt, sink);
+                    Box::pin(running).await.map(|result| (result, None))
+                }
+            }
+        });
+        outbox.deliver_during(running).await.flatten()
+    }
+
+    /// Builds the response to the statement from its result, which has just been produced. The log
+    /// index in the result could name another entry after a wait.
+    #[inline]
+    fn conclude(self, state: &mut State, (result, wait): StatementResult) -> Progress {
+        let pending = match result {
+            Ok(tag) => self.into_rows(state, tag.to_wire()),
+            // A write that outlasted its term could not be logged, but its sender can retry it.
+            Err(_)
+                if self
+                    .id
+                    .is_some_and(|id| state.replicas.leading_term().ok() != Some(id.term)) =>
+            {
+                return Progress::Ended(ResponseKind::NotLeader(None));
+            }
+            Err(error) => PendingResponse {
+                response: self.failure(state, error),
+                commits: false,
+                spool: None,
+            },
+        };
+        match wait.zip(state.replicas.shard.as_mut()) {
+            Some((index, shard)) => {
+                let commit = shard.wait_committed(&state.env.spawner, index);
+                Progress::Committing(Box::new(pending), commit)
+            }
+            None => Progress::Ended(pending.release(state)),
+        }
+    }
+
+    /// Returns the response to a statement that has succeeded with this command tag and row count.
+    #[inline]
+    fn into_rows(self, state: &State, (tag, count): (u8, u64)) -> PendingResponse {
+        let sequences = self.sequences().map(|sequences| sequences.borrow().clone());
+        let ResolvedStatement { context, prepared, .. } = &self.resolved;
+        let commits = context.transaction.is_none() && !prepared.access.relations.writes.is_empty();
+        let of_reads = context.transaction.as_ref().and_then(|own| own.last_report());
+        let (types, spool) = self.rows.into_inner().into_parts();
+        let response = ResponseKind::Rows {
+            tag,
+            count,
+            types,
+            rows: Shipment::default(),
+            warnings: self.side_effects.take_warnings(),
+            sequences,
+            changes: self.side_effects.session_changes(),
+            report: of_reads.or_else(|| position_report(&state.replicas)),
+        };
+        PendingResponse { response, commits, spool: Some(spool) }
+    }
+
+    /// Returns the response to a statement that has failed with `error`.
+    #[cold]
+    fn failure(&self, state: &State, mut error: SqlError) -> ResponseKind {
+        // A custom setting that the statement has defined outlasts its failure. An error cannot
+        // carry it, so the sender runs the statement itself, unless it was interrupted.
+        let is_repeatable = !matches!(&error.state.code()[..2], "08" | "40" | "55" | "57");
+        let overrides = self.resolved.context.settings.borrow().overrides();
+        if is_repeatable && !overrides.lasts_like(&self.overrides) {
+            error = SqlError::bucket_not_owned();
+        }
+        let has_format = state.replicas.cluster_format() >= FormatVersion(4);
+        match self.sequences() {
+            Some(sequences) if is_repeatable && has_format && error.retry_reason.is_none() => {
+                ResponseKind::FailedWithSequences(error, sequences.take())
+            }
+            _ => ResponseKind::Failed(error),
+        }
+    }
+}
+
+/// A response whose rows have not been shipped yet.
+pub struct PendingResponse {
+    response: ResponseKind,
+    /// Whether the statement has proposed its own writes for commit.
+    commits: bool,
+    /// The result rows, or `None` after an error.
+    spool: Option<Spool>,
+}
+
+impl PendingResponse {
+    /// Returns the response with its first rows, and opens a stream for any others.
+    #[inline]
+    fn release(mut self, state: &State) -> ResponseKind {
+        if let (ResponseKind::Rows { rows, .. }, Some(spool)) = (&mut self.response, self.spool) {
+            let is_streamed =
+                !self.commits && basalt_runtime::buggify!("statement: a small result is streamed");
+            let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
+            *rows = state.rpc.ship(&state.env, spool, first_bytes_max, Lifetime::WhileFetched);
+        }
+        self.response
+    }
+}
+
+/// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session would.
+/// Returns `Pending`, without side effects, if it needs more than one time slice or must wait.
+fn try_execute(
+    state: &mut State,
+    prepared: &Arc<Prepared>,
+    statement: Statement<'_>,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> Poll<StatementResult> {
+    if interrupt.reason().is_some()
+        || !local::may_start_forwarded(state, statement)
+        || basalt_runtime::buggify!("statement: a forwarded statement takes the general path")
+    {
+        return Poll::Pending;
+    }
+    let Statement { context, params, .. } = statement;
+    // A transaction's coordinator needs the age of the rows, which a lookup does not record.
+    if context.transaction.is_none()
+        && let Some(result) = state.try_point(&Call { prepared, params, context, interrupt }, sink)
+    {
+        return Poll::Ready(result);
+    }
+    local::try_run(state, statement, sink)
+}
