@@ -94,10 +94,19 @@ impl Store {
         drop(provider.install_default());
         let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         let builder = AmazonS3Builder::from_env();
+        let endpoint = builder
+            .get_config_value(&AmazonS3ConfigKey::S3Endpoint)
+            .or_else(|| builder.get_config_value(&AmazonS3ConfigKey::Endpoint))
+            .unwrap_or_default();
         // Every failed request is reported with its URL.
-        let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
-        if endpoint.is_some_and(|url| url.contains('@')) {
+        if endpoint.contains('@') {
             bail!("AWS_ENDPOINT must not contain a user name or password");
+        }
+        let allow_http: AmazonS3ConfigKey = "aws_allow_http".parse()?;
+        let forbids_http =
+            builder.get_config_value(&allow_http).is_none_or(|value| value == "false");
+        if endpoint.starts_with("http://") && forbids_http {
+            bail!("AWS_ENDPOINT is not encrypted: use https://, or set AWS_ALLOW_HTTP=true");
         }
         // A presigned request would silently lack the headers for encryption by the store.
         let encryption: AmazonS3ConfigKey = "aws_server_side_encryption".parse()?;

@@ -195,7 +195,17 @@ fn version_and_default_configuration_are_printed() {
 #[test]
 fn s3_endpoint_with_credentials_is_rejected() {
     let args = ["backup", "list", "--from", "s3://bucket"];
-    let output = basalt(&args).env("AWS_ENDPOINT", "https://key:secret@127.0.0.1:1").output();
+    for variable in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"] {
+        let output = basalt(&args).env(variable, "https://key:secret@127.0.0.1:1").output();
+        let message = error_line(&args, output.unwrap());
+        assert!(message.contains("AWS_ENDPOINT") && !message.contains("secret"), "{message}");
+    }
+}
+
+#[test]
+fn s3_endpoint_without_tls_names_the_variable_that_allows_it() {
+    let args = ["backup", "list", "--from", "s3://bucket"];
+    let output = basalt(&args).env("AWS_ENDPOINT", "http://127.0.0.1:1").output();
     let message = error_line(&args, output.unwrap());
-    assert!(message.contains("AWS_ENDPOINT") && !message.contains("secret"), "{message}");
+    assert!(message.contains("AWS_ALLOW_HTTP=true"), "{message}");
 }
