@@ -57,7 +57,7 @@ pub enum Command {
     Upgrade(UpgradeCommand),
     /// Back up a running cluster, or list, verify or delete backups
     Backup(BackupArguments),
-    /// Load a backup into a new, empty cluster of any topology
+    /// Load a backup into a new cluster, or one of its databases into any cluster
     Restore(RestoreArguments),
     /// Print the ALTER TABLE statements that keep the most transactions on one replica set
     Advise(AdviseArguments),

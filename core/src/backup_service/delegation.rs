@@ -107,7 +107,7 @@ fn find_peer(state: &State, place: &Place) -> Option<(InstanceId, GroupId)> {
 /// Reserves the memory of a task, after waiting for other tasks to free theirs if necessary.
 ///
 /// # Errors
-/// `53200` unless as much again would be left for rows.
+/// `53200` unless twice [`TASK_BYTES`] is free, which leaves room for rows.
 async fn reserve_memory(instance: &InstanceHandle) -> SqlResult<Memory> {
     let deadline = instance.borrow().env.leader_wait_deadline();
     loop {

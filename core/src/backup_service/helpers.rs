@@ -37,7 +37,7 @@ use uuid::Uuid;
 use super::applier::convert_rows;
 use super::importer::read_message;
 use super::loader;
-use super::shared_statement::{self, Written};
+use super::shared_statement::{self, WriteVolume};
 use super::source_link::{SourceLink, enabled_subscription};
 use super::stream::Message;
 use crate::feed::message::{FeedRequest, HelperJob, JobKind};
@@ -102,14 +102,14 @@ impl Helpers<'_> {
             let kind = JobKind::Write { participants: participants.clone() };
             self.run(number as usize, address, task, kind)
         });
-        let mut total: BTreeMap<GroupId, Written> = BTreeMap::new();
+        let mut total: BTreeMap<GroupId, WriteVolume> = BTreeMap::new();
         for result in wait::join(jobs).await {
-            for (group, written) in protocol::decode::<BTreeMap<GroupId, Written>>(result?)? {
+            for (group, written) in protocol::decode::<BTreeMap<GroupId, WriteVolume>>(result?)? {
                 total.entry(group).or_default().add(written);
             }
         }
         shared_statement::end(owners, &total).await?;
-        Ok(total.values().all(Written::is_quick_to_prepare))
+        Ok(total.values().all(WriteVolume::is_quick_to_prepare))
     }
 
     /// Has the helper for the source's replica set `number` run a job, and returns its result.
@@ -187,7 +187,8 @@ async fn load(link: &SourceLink<'_>, task: Bytes, expected: &Bytes) -> SqlResult
         Ok(())
     };
     let ended = transfer(link, |task| Request::Copy { task }, task, deadline, store).await;
-    // An error that lasts ends the next job before it has loaded anything.
+    // Report the progress instead of the error. A persistent error recurs at the start of the next
+    // job, which then returns it.
     loaded.ok_or_else(|| ended.err().unwrap_or_else(transaction_lost))
 }
 

@@ -73,7 +73,7 @@ struct Chunk {
 }
 
 /// The state of a running worker.
-struct Follower<'a> {
+struct CopyWorker<'a> {
     client: SlotClient<'a>,
     worker: &'a Worker,
     /// The owner of the progress row.
@@ -109,13 +109,14 @@ pub async fn run(
     let owner = &progress_owner(def.oid);
     let recorded = recorded_position(client, owner).await?;
     let progress = recorded.clone().map(protocol::decode).transpose()?.unwrap_or_default();
-    let mut follower = Follower { client, worker, owner, recorded, progress, has_committed: false };
-    follower.finish_stored().await?;
+    let mut copy_worker =
+        CopyWorker { client, worker, owner, recorded, progress, has_committed: false };
+    copy_worker.finish_stored().await?;
     let connected = unless_interrupted(interrupt, connect(engine, def)).await;
     let Some(mut upstream) = connected.transpose()? else { return Ok(()) };
     worker.activity.borrow_mut().pid = Some(pid);
-    let Description { cluster, .. } = follower.call(&mut upstream, &Request::Describe).await?;
-    let from = match follower.progress.cursor.clone() {
+    let Description { cluster, .. } = copy_worker.call(&mut upstream, &Request::Describe).await?;
+    let from = match copy_worker.progress.cursor.clone() {
         Some(cursor) => Start::After(cursor),
         None if copies_data => {
             begin_restore(client, &restore_point(def.oid)).await.map(|_| Start::Copy)?
@@ -127,8 +128,8 @@ pub async fn run(
     let helpers = Helpers { instance, engine, interrupt, subscription: def.oid, cluster };
     let source = &mut Source { upstream, read, helpers, may_divide: true, assignments: Vec::new() };
     loop {
-        follower.advance(source, Vec::new()).await?;
-        follower.load_rows(source).await?;
+        copy_worker.advance(source, Vec::new()).await?;
+        copy_worker.load_rows(source).await?;
     }
 }
 
@@ -143,7 +144,7 @@ fn accepts_shares(instance: &InstanceHandle) -> SqlResult<bool> {
     with_ring(instance, |ring| ring.format() >= span::SINCE && !ring.slots.has_decoding_slot())
 }
 
-impl<'a> Follower<'a> {
+impl<'a> CopyWorker<'a> {
     /// Reports the `finished` tasks of the last assignments, and advances to the next boundary.
     async fn advance(&mut self, source: &mut Source<'_>, finished: Vec<Bytes>) -> SqlResult<()> {
         source.read.copier = if source.may_divide && accepts_shares(self.client.instance)? {
@@ -223,8 +224,8 @@ impl<'a> Follower<'a> {
         done
     }
 
-    /// Runs `work` in a transaction of its own, which also records what `work` leaves in the
-    /// progress.
+    /// Runs `work` in a new transaction, and commits the updated [`Progress`] together with its
+    /// rows.
     async fn transact(
         &mut self,
         work: impl AsyncFnOnce(&mut Applier<'a>, &mut Progress) -> SqlResult<()>,
@@ -285,7 +286,8 @@ impl<'a> Follower<'a> {
             })
             .await?;
         }
-        // Open the cluster first, so that a worker that starts in between would do so too.
+        // Open the cluster before clearing the progress, so that a worker that starts between the
+        // two steps still finds the boundary and opens it.
         if let Some(end) = &stored.boundary {
             self.report(end).await?;
         }
@@ -297,7 +299,7 @@ impl<'a> Follower<'a> {
         .await
     }
 
-    /// Makes statements on the tables fail until the next [report](Follower::report).
+    /// Makes statements on the tables fail until the next [report](CopyWorker::report).
     async fn close_cluster(&mut self) -> SqlResult<()> {
         let subscription = &self.worker.subscription.name;
         tracing::warn!(
@@ -391,14 +393,15 @@ impl<'a> Follower<'a> {
     ) -> SqlResult<()> {
         let owners = applier.owners();
         let is_quick = source.helpers.write(owners, shares).await?;
-        // A worker that has just started may be repeating a batch that was too slow for that.
+        // A worker that has just started may be repeating a batch whose concurrent prepares have
+        // timed out.
         owners.transaction.prepares_concurrently.set(is_quick && self.has_committed);
         // A slot may have been created in the meantime.
         if accepts_shares(self.client.instance)? { Ok(()) } else { Err(transaction_lost()) }
     }
 
-    /// Takes note that everything up to `end` is committed, and opens the cluster if it is
-    /// complete.
+    /// Reports that all changes up to `end` are committed, and opens the cluster to clients if the
+    /// copy is complete.
     async fn report(&self, end: &Boundary) -> SqlResult<()> {
         let instance = self.client.instance;
         if end.is_consistent && with_ring(instance, |ring| ring.slots.restore.is_some())? {

@@ -1,7 +1,7 @@
 //! Serves one replica set's share of a [span](crate::feed::span) of the feed to a live copy.
 //!
-//! Like the task of an [initial copy](super::copy), a [`ShareTask`] has all that is needed to read
-//! on, so any instance can run it. The copy sends it to the leader that has the changes.
+//! Like the task of an [initial copy](super::copy), a [`ShareTask`] contains its whole read
+//! position, so any instance can run it. The copy sends it to the leader that has the changes.
 
 use std::collections::BTreeMap;
 

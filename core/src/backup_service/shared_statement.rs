@@ -41,21 +41,21 @@ use crate::wait;
 const BATCHES_MAX: u64 = (1 << 20) - 1;
 /// The bytes and rows of one replica set up to which all can prepare at the same time. Those that
 /// finish first then wait for less than the timeout of a prepared transaction.
-const CONCURRENT_PREPARE_MAX: Written = Written { rows: 64 << 10, bytes: 4 << 20 };
+const CONCURRENT_PREPARE_MAX: WriteVolume = WriteVolume { rows: 64 << 10, bytes: 4 << 20 };
 
 /// The replica sets on which a statement has begun, each with the progress for its requests.
 pub type Participants = BTreeMap<GroupId, TransactionProgress>;
 
 /// The amount that a statement has written to one replica set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteVolume {
     rows: u64,
     bytes: u64,
 }
 
-impl Written {
+impl WriteVolume {
     /// Adds `other` to this amount.
-    pub fn add(&mut self, other: Written) {
+    pub fn add(&mut self, other: WriteVolume) {
         self.rows = self.rows.saturating_add(other.rows);
         self.bytes = self.bytes.saturating_add(other.bytes);
     }
@@ -101,7 +101,7 @@ pub async fn write(
     instance: &InstanceHandle,
     participants: &Participants,
     mut writes: Vec<RowWrite>,
-    written: &mut BTreeMap<GroupId, Written>,
+    written: &mut BTreeMap<GroupId, WriteVolume>,
 ) -> SqlResult<()> {
     wait::next_turn(instance).await;
     keep_last_writes(&mut writes);
@@ -110,7 +110,7 @@ pub async fn write(
     let global_copies = Vec::from_iter(participants.keys().copied());
     let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
     for write in writes {
-        let amount = Written { rows: 1, bytes: size_of_write(&write) as u64 };
+        let amount = WriteVolume { rows: 1, bytes: size_of_write(&write) as u64 };
         let is_global = write.bucket == BucketId::GLOBAL;
         let owners = if is_global { global_copies.as_slice() } else { map.owners(write.bucket) };
         for group in owners {
@@ -141,7 +141,7 @@ pub async fn write(
 ///
 /// # Errors
 /// As [`Owners::send`].
-pub async fn end(owners: Owners<'_>, written: &BTreeMap<GroupId, Written>) -> SqlResult<()> {
+pub async fn end(owners: Owners<'_>, written: &BTreeMap<GroupId, WriteVolume>) -> SqlResult<()> {
     let transaction = owners.transaction;
     let requests = written.keys().map(|group| {
         let request = FeedRequest::EndWrites { transaction: transaction.progress(*group) };
@@ -213,4 +213,4 @@ pub fn end_batches(instance: &InstanceHandle, progress: TransactionProgress) -> 
     Ok(())
 }
 
-wire_struct!(Written { rows, bytes });
+wire_struct!(WriteVolume { rows, bytes });

@@ -5,8 +5,8 @@
 //! or even lead to another cluster. The request then goes to the hosts of the subscription instead,
 //! which fetch the rows within their cluster.
 //!
-//! A connection stays open between requests. It is replaced after some time, so that a detour ends
-//! once the address works.
+//! A connection stays open between requests. It is replaced after some time, so that the advertised
+//! address is tried again.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};

@@ -26,10 +26,10 @@ use crate::ExecContext;
 use crate::operator::{Operator, Row, open, top_rows};
 use crate::time_slice::ReadMeter;
 
-/// The share of the unordered plan's cost so far that an attempt may cost. It starts when it is
-/// expected to need half of that.
+/// The cost limit of an attempt, as a fraction of the unordered plan's cost so far. An attempt
+/// starts once its expected cost is below half of that limit.
 const ATTEMPT_SHARE: f64 = 0.5;
-/// The cost before which the unordered plan is left alone, because it is likely to end soon.
+/// The cost that the unordered plan must reach before an attempt, because a cheap plan ends soon.
 const WATCHED_COST_MIN: f64 = 4_000.0;
 
 /// The operator for a top-N sort that has an alternative.
@@ -101,6 +101,7 @@ impl<'p> AdaptiveSortExec<'p> {
         SortExec::new(open(input), self.keys.into(), Some(self.top))
     }
 
+    /// Opens the ordered plan `input`, which may read rows up to the cost `cost_max`.
     fn attempt(&self, input: &'p Physical, cost_max: f64) -> Stage<'p> {
         let is_cut_short = basalt_runtime::buggify!("exec: an ordered plan is abandoned early");
         Stage::Attempt(Box::new(Attempt {
@@ -111,6 +112,7 @@ impl<'p> AdaptiveSortExec<'p> {
         }))
     }
 
+    /// Returns the first stage, which depends on the value of the `LIMIT`.
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<Stage<'p>> {
         let (wanted, reader) = (top_rows(self.top, context)?, context.reader);
         // A statement that was routed to one replica set by its keys cannot read the others.

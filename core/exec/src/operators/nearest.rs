@@ -29,8 +29,8 @@ use crate::storage_reader::{
     BATCH_BYTES, KeyRange, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 
-/// The number of rows in the first page of a vector index, at least and for each wanted row. Most
-/// searches need no second page, for which the codes would be scanned again.
+/// The size of the first page of a vector index: a minimum, and a number of rows per wanted row.
+/// Most searches then need no second page, for which the codes would be scanned again.
 const PAGE_ROWS_MIN: usize = 64;
 const PAGE_ROWS_PER_ROW: usize = 6;
 const PAGE_ROWS_MAX: usize = 2_048;

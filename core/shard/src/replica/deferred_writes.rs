@@ -45,7 +45,7 @@ impl ShardReplica {
         }
     }
 
-    /// Returns the argument of [`ShardReplica::keep_spilled_writes`], if it is still kept.
+    /// Returns the spilled form of the deferred writes, which only the leader that logged them has.
     #[inline(always)]
     pub fn spilled_writes(&self) -> Option<&Store> {
         self.deferred.spilled.as_deref()

@@ -73,7 +73,7 @@ pub async fn is_possible(
     Ok(is_possible)
 }
 
-/// Stores the `writes` of a statement that has succeeded, and for which that [`is_possible`].
+/// Stores the `writes` of a statement that has succeeded. [`is_possible`] must have accepted them.
 ///
 /// # Errors
 /// As [`fill`]. The transaction can then commit only if it rolls back the storage.

@@ -37,7 +37,7 @@ pub(super) fn unserved_notice(
 ) -> Option<String> {
     let (def, name) = (class.definition()?, class.declaration(method)?.name);
     let on_disk =
-        (class.metric().is_some() && table.is_cold()).then_some("searches in a vinyl table");
+        (class.metric().is_some() && table.is_cold()).then_some("searches in a cold table");
     let operators = def.unserved.or(on_disk)?;
     Some(format!("an index with operator class \"{name}\" does not speed up {operators}"))
 }

@@ -140,7 +140,7 @@ impl Binder<'_> {
         if !self.marks_expansions() {
             return Ok(body);
         }
-        // The text of the mark would not follow a type that is renamed or moved.
+        // The call is stored as text, which would not follow a type that is renamed or moved.
         if let Some(name) = json.returning()
             && let ResolvedType { ty, domain, .. } = self.resolve_type(name)?
             && (domain.is_some() || ty.definition_oid().is_some())
