@@ -32,6 +32,7 @@ const CONFIG: WalConfig = WalConfig {
     spare_segments: 1,
     allocation_step_bytes: 1536,
     recovered_bytes_max: u64::MAX,
+    load_limit: None,
 };
 /// The group for the record that is appended after recovery.
 const GROUP: GroupId = GroupId(77);

@@ -134,8 +134,10 @@ pub struct ShardReplica {
     /// Whether a key directory is being built.
     is_listing_keys: bool,
     uncommitted: UncommittedEntries,
-    /// Committed entries that have not been applied yet.
+    /// Committed entries that have not been applied yet. The first one follows `applied`.
     backlog: VecDeque<Entry>,
+    /// The committed entries that cannot join `backlog` until the earlier ones are read from the WAL.
+    after_unloaded: Vec<Entry>,
     /// The commit index at startup. Log replay is complete once it is applied.
     replay_target: LogIndex,
     /// The index down to which speculative writes are being rolled back after a loss of leadership.
@@ -325,6 +327,7 @@ impl ShardReplica {
             is_listing_keys: false,
             uncommitted: UncommittedEntries::default(),
             backlog: VecDeque::new(),
+            after_unloaded: Vec::new(),
             replay_target,
             rollback_target: None,
             intents_term: applied_term,
@@ -881,6 +884,7 @@ impl ShardReplica {
         self.drafts = position.drafts;
         self.formats = FormatHistory::new(position.format);
         self.backlog.clear();
+        self.after_unloaded.retain(|entry| entry.index > index);
         self.rollback_target = None;
         self.replace_store(Store::with_cold_tables(self.store.work()));
         self.is_loading = true;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_cluster::RingState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{EntryKind, HardState, Membership, RecoveredLog, SnapshotMeta};
@@ -14,7 +14,7 @@ use basalt_storage::Store;
 use basalt_storage::disk::DiskHandle;
 use basalt_storage::snapshot::{self, SnapshotError};
 use basalt_storage::wal::{
-    self, LogEntry, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig, WalError, WalOwner,
+    self, LoadLimit, LogEntry, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries, Wal, WalConfig, WalError,
 };
 
 use super::boot_error::{BootError, corrupt_group, unusable};
@@ -25,10 +25,14 @@ use crate::replication::snapshot::file;
 use crate::replication::state::persist::{ORIGIN, from_log, meta_from_mark, origin};
 use crate::replication::state::snapshot::LoadedSnapshot;
 use crate::replication::state::witness::Witness;
+use crate::replication::{log_replay, memory_limits};
 use crate::state::InstanceHandle;
 
 /// The number of log entries that recovery loads into memory per turn.
 const ENTRIES_PER_TURN: usize = 4_096;
+/// A replica set's log above the memory limit divided by this number is [replayed](log_replay) from
+/// the WAL instead of from memory.
+const LOADED_LOG_DIVISOR: u64 = 32;
 
 /// Recovers the WAL and starts the ring replica and the data replica.
 pub async fn start_groups(
@@ -39,7 +43,8 @@ pub async fn start_groups(
 ) -> Result<(), BootError> {
     let segment_bytes = instance.borrow().env.config.limits.wal_segment;
     let recovered_bytes_max = recoverable_bytes(instance);
-    let mut config = WalConfig { recovered_bytes_max, ..WalConfig::new(segment_bytes) };
+    let load_limit = Some(load_limit(instance, identity));
+    let mut config = WalConfig { recovered_bytes_max, load_limit, ..WalConfig::new(segment_bytes) };
     if basalt_runtime::buggify!("wal: segments in four pieces") {
         config.allocation_step_bytes = segment_bytes / 4;
     }
@@ -56,8 +61,18 @@ pub async fn start_groups(
     started
 }
 
-/// Returns the bytes that the recovered rows and log entries may take together. An instance whose
-/// memory was full can also have one snapshot interval of entries that were only on its disk.
+/// Returns the size above which the committed entries of the instance's replica set stay in the WAL.
+fn load_limit(instance: &InstanceHandle, identity: &Identity) -> LoadLimit {
+    let bytes = if basalt_runtime::buggify!("boot: no committed entry is loaded") {
+        0
+    } else {
+        instance.borrow().env.config.limits.memory / LOADED_LOG_DIVISOR
+    };
+    LoadLimit { group: identity.group, bytes }
+}
+
+/// Returns the bytes that the recovered rows may take together with the entries that cannot stay in
+/// the WAL. It exceeds the limit because uncommitted entries can follow the deletion of those rows.
 fn recoverable_bytes(instance: &InstanceHandle) -> u64 {
     let limits = &instance.borrow().env.config.limits;
     limits.memory.saturating_add(limits.log_before_snapshot)
@@ -83,7 +98,7 @@ async fn start_recovered(
     }
     let mut ring = recovered.groups.remove(&GroupId::RING).unwrap_or_default();
     let mut data = recovered.groups.remove(&identity.group).unwrap_or_default();
-    let (ring_log, data_log) = (take(&mut ring.entries), take(&mut data.entries));
+    let (ring_log, data_log) = (GroupLog::take(&mut ring), GroupLog::take(&mut data));
     let load_ring = async |index| match index {
         index if index == ORIGIN => Ok(RingState::new()),
         index => file::load_ring(disk, index).await,
@@ -93,7 +108,7 @@ async fn start_recovered(
     // An earlier attempt of this process may have loaded files that have since been moved aside.
     instance.borrow_mut().cold.snapshot_files.clear();
     let work = instance.borrow().env.work.clone();
-    let log_bytes: u64 = data_log.iter().map(|entry| entry.data.len() as u64).sum();
+    let log_bytes: u64 = data_log.entries.iter().map(|entry| entry.data.len() as u64).sum();
     let bytes_max = recoverable_bytes(instance).saturating_sub(log_bytes);
     let load_shard = async |index| match index {
         index if index == ORIGIN => {
@@ -110,8 +125,8 @@ async fn start_recovered(
     if restarted {
         crate::replication::snapshot::cold_files::finish_recovery(instance, identity.group).await?;
     }
-    let ring_log = build_log(instance, identity.wal_owner(), &ring, ring_log).await?;
-    let data_log = build_log(instance, identity.wal_owner(), &data, data_log).await?;
+    let ring_log = build_log(instance, identity, &ring, ring_log).await?;
+    let data_log = build_log(instance, identity, &data, data_log).await?;
     let mut hard = start_witnesses(instance, identity, recovered.groups).await?;
     let state = &mut *instance.borrow_mut();
     hard.extend([(ring.group, ring.hard_state), (data.group, data.hard_state)]);
@@ -152,7 +167,10 @@ async fn start_recovered(
     let index_rows = state.env.config.limits.slice_rows;
     let group = begin(&data, data_log);
     let mut shard = ShardReplica::new(group, store, applied, term, position, index_rows);
-    shard.row_bytes_max = state.env.config.limits.memory;
+    if shard.next_unloaded().is_some() {
+        state.env.spawner.spawn(log_replay::replay_unloaded(instance.clone(), data.group));
+    }
+    shard.row_bytes_max = memory_limits::own_capacity(&state.env, &state.memory, &shard);
     state.replicas.shard = Some(shard);
     Ok(())
 }
@@ -165,12 +183,12 @@ async fn start_witnesses(
     groups: BTreeMap<GroupId, RecoveredGroup>,
 ) -> Result<BTreeMap<GroupId, HardState>, BootError> {
     let (mut witnesses, mut hard_states) = (BTreeMap::new(), BTreeMap::new());
-    for (group, recovered) in groups {
+    for (group, mut recovered) in groups {
         let start = GroupStart::new(group, &recovered, identity.id, None)?;
         if start.fresh {
             return Err(corrupt_group(group, "the log of a witness has no snapshot mark"));
         }
-        let log = build_log(instance, identity.wal_owner(), &start, recovered.entries).await?;
+        let log = build_log(instance, identity, &start, GroupLog::take(&mut recovered)).await?;
         let (now, times) =
             (instance.borrow().env.now.mono, instance.borrow().env.config.times.group);
         let member = Group::new(group, identity.id.as_witness(), times, 0, now, true, log);
@@ -181,36 +199,57 @@ async fn start_witnesses(
     Ok(hard_states)
 }
 
+/// The recovered entries of a Raft group after a snapshot, of which `unloaded` are the first.
+struct GroupLog {
+    unloaded: Vec<UnloadedEntries>,
+    entries: Vec<LogEntry>,
+}
+
+impl GroupLog {
+    fn take(recovered: &mut RecoveredGroup) -> GroupLog {
+        GroupLog { unloaded: take(&mut recovered.unloaded), entries: take(&mut recovered.entries) }
+    }
+}
+
 /// Builds a Raft group's in-memory log from the entries after the snapshot that `start` describes.
 /// `recovered` holds only the entries after the newest snapshot, so if an older one was loaded, the
-/// entries are reread from the WAL, which must belong to `owner`.
+/// entries are reread from the WAL.
 async fn build_log(
     instance: &InstanceHandle,
-    owner: WalOwner,
+    identity: &Identity,
     start: &GroupStart,
-    recovered: Vec<LogEntry>,
+    recovered: GroupLog,
 ) -> Result<RecoveredLog, BootError> {
     let mut log = RecoveredLog::new(start.meta.clone(), start.hard_state);
-    let entries = if start.loaded.newest_is_damaged {
-        let disk = instance.borrow().env.disk.clone();
-        let reread = wal::entries_after(&disk, owner, start.group, start.meta.index);
-        reread.await.map_err(classify_wal_error)?
+    let GroupLog { unloaded, entries } = if start.loaded.newest_is_damaged {
+        drop(recovered);
+        let (disk, owner) = (instance.borrow().env.disk.clone(), identity.wal_owner());
+        let limit = Some(load_limit(instance, identity));
+        let reread = wal::entries_after(&disk, owner, start.group, start.meta.index, limit);
+        GroupLog::take(&mut reread.await.map_err(classify_wal_error)?)
     } else {
         recovered
     };
     let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
-    let (mut term, formats) = (start.meta.term, instance.borrow().env.config.formats);
+    let (mut previous_term, formats) = (start.meta.term, instance.borrow().env.config.formats);
+    let mut check_term = |index: LogIndex, term: Term| {
+        if term < std::mem::replace(&mut previous_term, term) {
+            let detail = format!("entry {index} has a lower term than its predecessor");
+            return Err(corrupt_group(start.group, &detail));
+        }
+        Ok(())
+    };
+    for run in unloaded.into_iter().filter(|run| run.last > start.meta.index) {
+        check_term(run.first, run.term)?;
+        log.skip(run.last, run.term, run.bytes);
+    }
     loop {
         for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
             let entry = from_log(&entry).map_err(|detail| corrupt_group(start.group, &detail))?;
-            if entry.term < term {
-                let detail = format!("entry {} has a lower term than its predecessor", entry.index);
-                return Err(corrupt_group(start.group, &detail));
-            }
+            check_term(entry.index, entry.term)?;
             if entry.kind == EntryKind::Normal {
                 formats.check_frame(&entry.data)?;
             }
-            term = entry.term;
             log.push(&entry);
         }
         if entries.size_hint().1 == Some(0) {

@@ -124,7 +124,8 @@ fn is_command(entry: &Entry) -> bool {
 /// Returns the entries of `group` after the index `applied`.
 fn unapplied(group: &Group, applied: LogIndex) -> SqlResult<impl Iterator<Item = Entry>> {
     let last = group.last_index().0;
-    if last.saturating_sub(applied.0) > UNAPPLIED_MAX && group.committed() > applied {
+    let is_long = last.saturating_sub(applied.0) > UNAPPLIED_MAX && group.committed() > applied;
+    if is_long || group.node().last_unloaded().is_some() {
         return Err(starting());
     }
     Ok((applied.0 + 1..=last).filter_map(|index| group.node().entry(LogIndex(index))))

@@ -156,14 +156,14 @@ async fn serve(instance: InstanceHandle, group: GroupId, follower: InstanceId) {
 
 /// The progress of one task through the WAL.
 #[derive(Default)]
-struct Cursor {
+pub(super) struct Cursor {
     /// For some indexes, a position that precedes the entries from that index on.
     marks: BTreeMap<LogIndex, WalPosition>,
 }
 
 impl Cursor {
     /// Drops the marks that only the entries up to `matched` need.
-    fn forget_through(&mut self, matched: LogIndex) {
+    pub fn forget_through(&mut self, matched: LogIndex) {
         while self.marks.keys().nth(1).is_some_and(|index| *index <= matched) {
             self.marks.pop_first();
         }
@@ -171,7 +171,7 @@ impl Cursor {
 
     /// Reads one block, and returns its entries of `group` from `next` on that are not in memory.
     /// There may be none, in which case the next call continues with the following block.
-    async fn read(
+    pub async fn read(
         &mut self,
         instance: &InstanceHandle,
         group: GroupId,

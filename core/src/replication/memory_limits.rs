@@ -13,7 +13,7 @@
 //!
 //! In any role, a replica stops applying its log when its rows reach the limit, as they can after a
 //! restart with a lower one. If old row versions are the cause, their readers lose their snapshots.
-//! Otherwise the replica is full too.
+//! Otherwise the replica is full too. The rest of its log [stays in the WAL](super::log_replay).
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -21,7 +21,9 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId};
 use basalt_shard::ShardReplica;
 
+use crate::env::Env;
 use crate::membership::message::ReplicaMemory;
+use crate::memory::state::MemoryState;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -42,6 +44,19 @@ const AWAITED_PROBES: u32 = 4;
 /// Old snapshots may keep the log waiting for the leader wait timeout divided by this number, so
 /// that the statements which wait for the log do not time out.
 const READER_GRACE_DIVISOR: u32 = 4;
+/// A replica that replays its log leaves at most the memory limit divided by this number for other
+/// uses. Writes are admitted only below the rest, so a replay under the same limit always ends.
+const REPLAY_RESERVE_DIVISOR: u64 = 20;
+
+/// Returns the most bytes of rows that `shard` holds if leaders keep to its limit.
+pub fn own_capacity(env: &Env, memory: &MemoryState, shard: &ShardReplica) -> u64 {
+    let limit = env.config.limits.memory;
+    if shard.has_replayed() {
+        return limit;
+    }
+    let others = memory.sample.uncounted + shard.group.node().log_bytes() as u64;
+    limit - others.min(limit / REPLAY_RESERVE_DIVISOR)
+}
 
 /// Returns the most bytes of rows that `replica` holds as a follower.
 fn capacity_of(replica: ReplicaMemory) -> u64 {
@@ -55,8 +70,10 @@ pub fn advance(state: &mut State) {
         return;
     }
     let is_stuck = relieve_waiting_log(state);
-    let Some(shard) = &state.replicas.shard else { return };
-    if state.replicas.cluster_format() < ReplicaMemory::SINCE {
+    let has_memory_reports = state.replicas.cluster_format() >= ReplicaMemory::SINCE;
+    let Some(shard) = &mut state.replicas.shard else { return };
+    shard.row_bytes_max = own_capacity(&state.env, &state.memory, shard);
+    if !has_memory_reports {
         log_transition(std::mem::replace(&mut state.memory.replica.is_full, is_stuck), is_stuck);
         return;
     }
@@ -99,8 +116,8 @@ pub fn advance(state: &mut State) {
     // The leader must keep the entries that follow a snapshot which is being fetched.
     let is_full = is_full && !state.replication.snapshots.fetching.contains_key(&group);
     state.rpc.reachability.own_memory = Some(ReplicaMemory { is_full, ..own });
-    if let Some(shard) = &mut state.replicas.shard {
-        shard.row_bytes_max = capacity.unwrap_or(own.limit);
+    if let (Some(shard), Some(capacity)) = (&mut state.replicas.shard, capacity) {
+        shard.row_bytes_max = capacity;
     }
     serve_full_followers(state);
 }

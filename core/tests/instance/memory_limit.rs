@@ -376,9 +376,9 @@ fn small_follower_without_room_for_an_index_resumes_when_it_is_dropped() {
 #[test]
 fn restart_with_a_limit_below_the_rows_keeps_to_it_and_loses_nothing() {
     for (count, lowered) in [(1, vec![0]), (3, vec![2]), (3, vec![0, 1, 2])] {
-        // The rows are in the snapshot, or in a log that fits, or in one that does not.
+        // The rows are in the snapshot, in the log, or in both.
         for (snapshot_batches, log_batches, exits) in
-            [(48, 0, true), (24, 10, false), (0, 48, true)]
+            [(48, 0, true), (24, 10, false), (0, 48, false)]
         {
             let mut world = with_small_replicas(count, &[]);
             change_limits(&mut world, |limits| limits.log_before_snapshot = 4 * SMALL_LIMIT);
@@ -401,12 +401,50 @@ fn restart_with_a_limit_below_the_rows_keeps_to_it_and_loses_nothing() {
                     assert_eq!(world.nodes[at].stopped, Some(StopReason::OutOfMemory), "{case}");
                 } else {
                     assert!(health(&mut world, at).contains("a higher --memory"), "{case}");
+                    let held = held_bytes(&world, at);
+                    assert!(held <= SMALL_LIMIT / 16 * 15, "{case}: {held} bytes");
                 }
             }
             restart(&mut world, 8 * SMALL_LIMIT);
             let rows = format!("rows={}", 50 * (snapshot_batches + log_batches));
             world.connect(0, ConnId(8));
             world.expect(0, ConnId(8), &[("select 'rows=' || count(*) from t", &rows)]);
+            world.check_stores();
+        }
+    }
+}
+
+#[test]
+fn log_that_is_larger_than_the_limit_is_replayed_within_it() {
+    for (count, restarted) in [(1, vec![0]), (3, vec![2]), (3, vec![0, 1, 2])] {
+        for kind in [TableKind::Sharded, TableKind::Cold] {
+            let mut world = with_small_replicas(count, &[]);
+            change_limits(&mut world, |limits| limits.log_before_snapshot = 4 * SMALL_LIMIT);
+            let [place, create] = kind.statements("u (id int primary key, n int, v text)");
+            let fill = "insert into u select g, 0 from generate_series(1, 50) g";
+            world.expect(0, CONN, &[(&place, "ALTER"), (&create, "CREATE"), (fill, "INSERT")]);
+            for _ in 0..48 {
+                let update = "update u set n = n + 1, v = repeat((n % 10)::text, 5000)";
+                world.expect(0, CONN, &[(update, "UPDATE 50")]);
+            }
+            for at in restarted.iter().copied() {
+                world.kill(at);
+                let limits = &mut world.nodes[at].config.limits;
+                limits.memory = SMALL_LIMIT;
+                limits.cold = basalt_core::Limits::for_memory(SMALL_LIMIT).cold;
+                world.start(at);
+            }
+            let end = world.now + 10_000 * MS;
+            while world.now < end {
+                world.step();
+                for at in restarted.iter().copied() {
+                    let bytes = world.state(at, |state| state.memory.counted_bytes(&state.replicas));
+                    assert!(bytes <= SMALL_LIMIT, "instance {at} of {count} has {bytes} bytes");
+                }
+            }
+            assert!(restarted.iter().all(|at| has_caught_up(&world, *at)), "{}", status(&mut world));
+            world.connect(0, ConnId(8));
+            world.expect(0, ConnId(8), &[("select 'n=' || sum(n) from u", "n=2400")]);
             world.check_stores();
         }
     }

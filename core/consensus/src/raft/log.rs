@@ -12,12 +12,13 @@
 //!
 //! Applied entries may be discarded from memory even if no snapshot covers them. If the caller
 //! [retains them in the WAL](Log::retain_in_wal), raft-rs still sees them as part of the log, and
-//! waits for the caller to read them back instead of sending a snapshot.
+//! waits for the caller to read them back instead of sending a snapshot. After a restart, committed
+//! entries can be [only in the WAL](RecoveredLog::skip) although they are not applied yet.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
-use basalt_base::{InstanceId, LogIndex};
+use basalt_base::{InstanceId, LogIndex, Term};
 use basalt_runtime::memory::allocation_bytes;
 use raft::{GetEntriesContext, RaftState, Storage, StorageError, eraftpb};
 
@@ -290,6 +291,18 @@ impl RecoveredLog {
         RecoveredLog(Log::new(snapshot, hard_state))
     }
 
+    /// Continues the log up to `last` with committed entries of `term` that stay in the WAL, and
+    /// would take `bytes` of memory. They must precede all entries in memory. The caller reads and
+    /// applies them itself, because no `Ready` has them.
+    pub fn skip(&mut self, last: LogIndex, term: Term, bytes: usize) {
+        let log = &mut self.0;
+        assert!(log.entries.is_empty() && last.0 > log.last(), "cannot skip to entry {last}");
+        log.wal_start = Some(log.start());
+        log.on_disk.push_back(DiscardedChunk { last: last.0, term: term.0, bytes });
+        log.truncated = (last.0, term.0);
+        log.hard_state.commit = log.hard_state.commit.max(last);
+    }
+
     /// Appends the next entry.
     pub fn push(&mut self, entry: &Entry) {
         self.0.append(&[entry.to_raft()]);
@@ -394,7 +407,6 @@ impl Storage for Log {
 mod tests {
     use super::*;
     use crate::raft::Membership;
-    use basalt_base::Term;
 
     /// Checks that entries can be discarded from memory before a snapshot covers them, as happens
     /// while one is being written, and that a snapshot that ends before the log begins is not sent

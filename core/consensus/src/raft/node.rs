@@ -127,6 +127,9 @@ pub struct Node {
     membership: Membership,
     /// The index of the last committed entry returned to the caller for applying.
     emitted: u64,
+    /// The last entry that recovery has left in the WAL, until the caller has applied it. raft-rs
+    /// takes it as applied from the start, because it cannot wait for committed entries.
+    last_unloaded: Option<LogIndex>,
     /// A description of the data loss, once acknowledged or committed entries were found missing.
     data_loss: Option<String>,
     /// The last term of which an entry is known to be committed. It saves each read a log lookup.
@@ -150,7 +153,8 @@ impl Node {
     /// Creates a member from its recovered log.
     pub fn new(config: NodeConfig, log: RecoveredLog) -> Node {
         let log = log.finish();
-        let applied = log.snapshot().index.0;
+        let applied = log.first() - 1;
+        let last_unloaded = Some(LogIndex(applied)).filter(|last| *last > log.snapshot().index);
         let raft_config = Config {
             id: config.id.0,
             election_tick: config.election_ticks,
@@ -176,6 +180,7 @@ impl Node {
             timeout: None,
             membership: Membership::default(),
             emitted: applied,
+            last_unloaded,
             data_loss: None,
         };
         node.reload_membership();
@@ -228,10 +233,20 @@ impl Node {
     }
 
     /// Returns whether this member may start an election. A witness never may, because it has no
-    /// data. Others must wait until an installed snapshot is durable and counts as applied.
+    /// data. Others must wait until an installed snapshot is durable and counts as applied, and
+    /// until the unloaded entries are applied, among which raft-rs cannot find membership changes.
     pub fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        !self.config.id.is_witness() && log.applied + 1 >= self.first_index().0
+        !self.config.id.is_witness()
+            && self.last_unloaded.is_none()
+            && log.applied + 1 >= self.first_index().0
+    }
+
+    /// Returns the last entry that recovery has [left in the WAL](RecoveredLog::skip), or `None` if
+    /// there is none or it has been applied.
+    #[inline]
+    pub fn last_unloaded(&self) -> Option<LogIndex> {
+        self.last_unloaded
     }
 
     pub fn role(&self) -> Role {
@@ -423,7 +438,7 @@ impl Node {
 
     /// Returns whether the backlog of committed entries to apply is too large to campaign.
     pub fn is_replaying(&self) -> bool {
-        self.appliable().0 > self.emitted + CAMPAIGN_BACKLOG_MAX
+        self.last_unloaded.is_some() || self.appliable().0 > self.emitted + CAMPAIGN_BACKLOG_MAX
     }
 
     fn is_only_voter(&self) -> bool {
@@ -751,6 +766,7 @@ impl Node {
     /// Records that the entries up to `index` have been applied. An installed snapshot is applied
     /// before it is durable, so the index is capped at the persisted index until a later call.
     pub fn applied(&mut self, index: LogIndex) {
+        self.last_unloaded.take_if(|last| *last <= index);
         let log = &self.raw.raft.raft_log;
         let index = index.0.min(log.committed).min(log.persisted);
         if index > log.applied {

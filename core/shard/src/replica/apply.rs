@@ -14,7 +14,29 @@ use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
 impl ShardReplica {
     /// Queues committed entries, in log order, for [`ShardReplica::advance`] to apply.
     pub fn enqueue_committed(&mut self, entries: Vec<Entry>) {
-        self.backlog.extend(entries);
+        if self.next_unloaded().is_some() {
+            self.after_unloaded.extend(entries);
+        } else {
+            self.backlog.extend(entries);
+        }
+    }
+
+    /// Returns the first entry that recovery has left in the WAL and that is not queued yet.
+    #[inline]
+    pub fn next_unloaded(&self) -> Option<LogIndex> {
+        let last = self.group.node().last_unloaded()?;
+        Some(LogIndex(self.last_queued().0 + 1)).filter(|next| *next <= last)
+    }
+
+    /// Queues consecutive entries from the WAL, which start at [`ShardReplica::next_unloaded`].
+    pub fn enqueue_unloaded(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            assert_eq!(Some(entry.index), self.next_unloaded(), "entry is read out of order");
+            self.backlog.push_back(entry);
+        }
+        if self.next_unloaded().is_none() {
+            self.backlog.extend(std::mem::take(&mut self.after_unloaded));
+        }
     }
 
     /// Returns the index of the last entry that is applied or queued.

@@ -27,6 +27,7 @@ const SMALL: WalConfig = WalConfig {
     spare_segments: 1,
     allocation_step_bytes: 1536,
     recovered_bytes_max: u64::MAX,
+    load_limit: None,
 };
 
 /// The state that recovery is expected to return for one Raft group. Unlike the WAL, this model
@@ -298,9 +299,9 @@ fn entries_after_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, Wa
     let mut executor = Executor::new();
     let handle = DiskHandle::new(executor.spawner());
     let task_disk = handle.clone();
-    let task = async move { entries_after(&task_disk, OWNER, GroupId(1), mark).await };
-    let entries = disk.block_on(&mut executor, &handle, task).expect("no crash point is set")?;
-    Ok(entries.iter().map(|entry| entry.index.0).collect())
+    let task = async move { entries_after(&task_disk, OWNER, GroupId(1), mark, None).await };
+    let group = disk.block_on(&mut executor, &handle, task).expect("no crash point is set")?;
+    Ok(group.entries.iter().map(|entry| entry.index.0).collect())
 }
 
 /// Flushes the WAL and executes its disk operations until it is idle.
@@ -522,6 +523,29 @@ fn writes_interleave_with_segment_preallocation() {
 }
 
 #[test]
+fn load_limit_leaves_the_committed_entries_after_the_mark_on_disk() {
+    let mut disk = ModelDisk::default();
+    let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
+    let (handle, group) = (DiskHandle::new(Executor::new().spawner()), GroupId(1));
+    for index in 1..=40 {
+        let state = HardState { commit: LogIndex(index.min(37)), ..HardState::default() };
+        wal.append(&[entry(1, index, &[7; 700]), Record::HardState(group, state)]);
+        if index == 30 {
+            wal.append(&[mark(group, 10, 1)]);
+        }
+        flush_until_idle(&mut wal, &mut disk, &handle);
+    }
+    for (bytes, unloaded, first_loaded) in [(2_000, vec![(11, 37)], 38), (30_000, vec![], 11)] {
+        let config = WalConfig { load_limit: Some(LoadLimit { group, bytes }), ..SMALL };
+        let (_, recovered) = recover_with(&mut disk, OWNER, config).unwrap();
+        let log = &recovered.groups[&group];
+        let runs: Vec<_> = log.unloaded.iter().map(|run| (run.first.0, run.last.0)).collect();
+        assert_eq!(runs, unloaded);
+        assert!(log.entries.iter().map(|entry| entry.index.0).eq(first_loaded..=40));
+    }
+}
+
+#[test]
 fn preallocation_keeps_up_with_large_batches() {
     let config = WalConfig {
         segment_bytes: 64 << 10,
@@ -529,6 +553,7 @@ fn preallocation_keeps_up_with_large_batches() {
         spare_segments: 1,
         allocation_step_bytes: 1 << 10,
         recovered_bytes_max: u64::MAX,
+        load_limit: None,
     };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
@@ -916,6 +941,7 @@ fn transient_read_error_loses_no_batch() {
         spare_segments: 1,
         allocation_step_bytes: 16 << 20,
         recovered_bytes_max: u64::MAX,
+        load_limit: None,
     };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();

@@ -57,8 +57,8 @@ pub use read_back::WalExtent;
 pub use record::{HardState, LogEntry, Record, SnapshotMark, WalOwner};
 pub use recover::{check, entries_after, recover};
 
-use basalt_base::GroupId;
 use basalt_base::codec::CodecError;
+use basalt_base::{GroupId, LogIndex, Term};
 use basalt_runtime::DiskError;
 
 /// The directory that contains the WAL segments.
@@ -85,6 +85,16 @@ pub struct WalConfig {
     pub allocation_step_bytes: u64,
     /// The most bytes of log entries that recovery loads into memory.
     pub recovered_bytes_max: u64,
+    /// The group whose committed entries may stay on disk during recovery, if there is one.
+    pub load_limit: Option<LoadLimit>,
+}
+
+/// The size of a group's log, in bytes, above which recovery loads only its uncommitted entries.
+/// The others become [`RecoveredGroup::unloaded`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoadLimit {
+    pub group: GroupId,
+    pub bytes: u64,
 }
 
 impl WalConfig {
@@ -101,6 +111,7 @@ impl WalConfig {
             spare_segments: 2,
             allocation_step_bytes: 1 << 20,
             recovered_bytes_max: u64::MAX,
+            load_limit: None,
         }
     }
 }
@@ -119,8 +130,21 @@ pub struct RecoveredGroup {
     pub mark: Option<SnapshotMark>,
     /// Older snapshot marks, oldest first, after which the WAL still has every entry.
     pub older_marks: Vec<SnapshotMark>,
+    /// The committed entries between the latest mark and `entries`, which a [`LoadLimit`] has left
+    /// on disk.
+    pub unloaded: Vec<UnloadedEntries>,
     /// The entries after the latest mark. Use [`entries_after`] to read those after an older mark.
     pub entries: Vec<LogEntry>,
+}
+
+/// Consecutive entries of one term that recovery has validated, but has not kept in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnloadedEntries {
+    pub first: LogIndex,
+    pub last: LogIndex,
+    pub term: Term,
+    /// An upper bound on the memory that the entries would take.
+    pub bytes: usize,
 }
 
 /// The result of WAL recovery.

@@ -26,7 +26,8 @@ use super::batch::{Batch, BatchRead, SECTOR, SegmentIdentity, claimed_size, read
 use super::log::{RetentionTracker, Segment, Wal, change_of};
 use super::record::{BatchItem, LogEntry, Record, WalOwner, read_item};
 use super::{
-    HardState, Lsn, RecoveredGroup, RecoveredWal, SnapshotMark, WAL_DIR, WalConfig, WalError,
+    HardState, LoadLimit, Lsn, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries, WAL_DIR,
+    WalConfig, WalError,
     WalPosition, segment_path, segment_seq,
 };
 use crate::DiskHandle;
@@ -39,6 +40,9 @@ const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// The bytes of WAL that are read at once and processed in one turn.
 const READ_BLOCK_BYTES: usize = 4 << 20;
+
+/// The size in bytes from which [`UnloadedEntries`] take no further entry.
+const UNLOADED_RUN_BYTES: usize = 1 << 20;
 
 fn read_block_bytes() -> usize {
     if basalt_runtime::buggify!("wal: recover with small reads") {
@@ -65,14 +69,15 @@ pub async fn recover(
 ) -> Result<(Wal, RecoveredWal), WalError> {
     disk.run(DiskOp::MakeDir { dir: WAL_DIR.into() }).await?;
     disk.sync_dir(ROOT_DIR).await?;
-    let bytes_max = config.recovered_bytes_max;
-    let mut replay = Replay::read(&disk, owner, EntryRetention::Uncovered, bytes_max).await?;
+    let WalConfig { recovered_bytes_max: bytes_max, load_limit, .. } = config;
+    let uncovered = Replay::new(owner, EntryRetention::Uncovered, bytes_max, load_limit);
+    let mut replay = uncovered.read(&disk).await?;
     replay.check_reaches(durable)?;
     if replay.lacks_entries() {
         if replay.has_discarded {
             return Err(WalError::TooLarge);
         }
-        replay = Replay::read(&disk, owner, EntryRetention::All, u64::MAX).await?;
+        replay = Replay::new(owner, EntryRetention::All, u64::MAX, load_limit).read(&disk).await?;
     }
     // Sync the names first, because a patch erases the start of a recycled segment. If its rename
     // were then lost, the oldest segment would appear to be corrupt.
@@ -91,19 +96,20 @@ pub async fn recover(
 /// # Errors
 /// As [`recover`] with the same `durable`.
 pub async fn check(disk: &DiskHandle, owner: WalOwner, durable: Lsn) -> Result<Lsn, WalError> {
-    let replay = Replay::read(disk, owner, EntryRetention::Uncovered, u64::MAX).await?;
+    let replay = Replay::new(owner, EntryRetention::Uncovered, u64::MAX, None).read(disk).await?;
     replay.check_reaches(durable).map(|()| replay.last_lsn())
 }
 
-/// Rereads the WAL and returns a group's entries after an older snapshot `mark`. [`recover`] only
-/// returns the entries after the newest mark.
+/// Rereads the WAL and returns the state of `group` with its entries after an older snapshot
+/// `mark`. [`recover`] only returns the entries after the newest mark.
 pub async fn entries_after(
     disk: &DiskHandle,
     owner: WalOwner,
     group: GroupId,
     mark: LogIndex,
-) -> Result<Vec<LogEntry>, WalError> {
-    let mut replay = Replay::read(disk, owner, EntryRetention::All, u64::MAX).await?;
+    load_limit: Option<LoadLimit>,
+) -> Result<RecoveredGroup, WalError> {
+    let mut replay = Replay::new(owner, EntryRetention::All, u64::MAX, load_limit).read(disk).await?;
     let mut found = replay.groups.remove(&group).unwrap_or_default();
     if found.missing_to() > mark {
         let at = WalPosition { segment_seq: replay.previous_seq.unwrap_or(1), offset: 0 };
@@ -111,7 +117,7 @@ pub async fn entries_after(
         return Err(replay.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk));
     }
     found.drop_to(mark);
-    Ok(found.recovered.entries)
+    Ok(found.recovered)
 }
 
 /// Bytes that must be written to a segment before the WAL is used.
@@ -152,6 +158,7 @@ struct Replay {
     bytes_bound: u64,
     /// Whether entries have been discarded because of `bytes_max`.
     has_discarded: bool,
+    load_limit: Option<LoadLimit>,
     /// The log's salt, or `None` before the first batch.
     salt: Option<u64>,
     groups: BTreeMap<GroupId, GroupReplay>,
@@ -177,13 +184,14 @@ fn corrupt<T>(at: WalPosition, reason: impl Into<String>) -> Result<T, WalError>
 }
 
 impl Replay {
-    fn new(owner: WalOwner, retention: EntryRetention, bytes_max: u64) -> Replay {
+    fn new(owner: WalOwner, retention: EntryRetention, bytes_max: u64, load_limit: Option<LoadLimit>) -> Replay {
         Replay {
             owner,
             retention,
             bytes_max,
             bytes_bound: 0,
             has_discarded: false,
+            load_limit,
             salt: None,
             groups: BTreeMap::new(),
             tracker: RetentionTracker::default(),
@@ -197,31 +205,24 @@ impl Replay {
         }
     }
 
-    /// Replays all WAL segments in order, validating them and checking that they belong to `owner`,
-    /// and returns the resulting state. `retained` selects the log entries to keep in memory,
-    /// which may take `bytes_max`.
-    async fn read(
-        disk: &DiskHandle,
-        owner: WalOwner,
-        retained: EntryRetention,
-        bytes_max: u64,
-    ) -> Result<Replay, WalError> {
+    /// Replays all WAL segments in order, validating them and checking that they belong to the
+    /// owner, and returns the resulting state.
+    async fn read(mut self, disk: &DiskHandle) -> Result<Replay, WalError> {
         let names = disk.list(WAL_DIR).await?;
         let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment_seq(name)).collect();
         seqs.sort_unstable();
-        let mut replay = Replay::new(owner, retained, bytes_max);
-        match replay.segments(disk, &seqs).await {
+        match self.segments(disk, &seqs).await {
             // The apparent corruption may be caused by the skipped segments, so report the disk
             // error.
-            Err(WalError::Corrupt { at, reason }) if replay.read_error.is_some() => {
+            Err(WalError::Corrupt { at, reason }) if self.read_error.is_some() => {
                 tracing::error!(
                     %at,
                     reason,
                     "WAL recovery failed: a required segment is unreadable"
                 );
-                Err(replay.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk))
+                Err(self.read_error.map_or(WalError::Corrupt { at, reason }, WalError::Disk))
             }
-            read => read.map(|()| replay),
+            read => read.map(|()| self),
         }
     }
 
@@ -259,7 +260,7 @@ impl Replay {
             tracker,
             previous_seq: seqs.last().copied(),
             read_error: Some(error),
-            ..Replay::new(self.owner, self.retention, self.bytes_max)
+            ..Replay::new(self.owner, self.retention, self.bytes_max, self.load_limit)
         };
     }
 
@@ -297,21 +298,25 @@ impl Replay {
         }
     }
 
-    /// Discards the longest log if the entries in memory exceed their limit after `read` more bytes
-    /// of the WAL. A later snapshot mark may show that they are not needed.
+    /// Applies the load limit after `read` more bytes of the WAL, and discards the longest log if
+    /// the entries in memory still exceed `bytes_max`. A later snapshot mark may show that they are
+    /// not needed.
     fn limit_entries(&mut self, read: u64) {
+        if let Some(LoadLimit { group, bytes }) = self.load_limit
+            && let Some(group) = self.groups.get_mut(&group)
+            && (!group.recovered.unloaded.is_empty() || group.loaded_bytes() > bytes)
+        {
+            group.unload_committed();
+        }
         self.bytes_bound += read;
         if self.bytes_bound <= self.bytes_max {
             return;
         }
-        let bytes = |group: &GroupReplay| -> u64 {
-            group.recovered.entries.iter().map(|entry| entry.data.len() as u64).sum()
-        };
-        self.bytes_bound = self.groups.values().map(bytes).sum();
+        self.bytes_bound = self.groups.values().map(GroupReplay::loaded_bytes).sum();
         if self.bytes_bound > self.bytes_max
-            && let Some(longest) = self.groups.values_mut().max_by_key(|group| bytes(group))
+            && let Some(longest) = self.groups.values_mut().max_by_key(|group| group.loaded_bytes())
         {
-            longest.recovered.entries.clear();
+            longest.drop_to(LogIndex(u64::MAX));
             self.has_discarded = true;
         }
     }
@@ -502,7 +507,9 @@ impl Replay {
     /// older mark superseded a newer one whose snapshot was corrupt.
     fn lacks_entries(&self) -> bool {
         let lacks = |group: &GroupReplay| {
-            (group.recovered.entries.len() as u64) < group.last.0.saturating_sub(group.covered().0)
+            let RecoveredGroup { unloaded, entries, .. } = &group.recovered;
+            let unloaded: u64 = unloaded.iter().map(|run| run.last.0 - run.first.0 + 1).sum();
+            unloaded + (entries.len() as u64) < group.last.0.saturating_sub(group.covered().0)
         };
         self.groups.values().any(lacks)
     }
@@ -621,7 +628,7 @@ impl GroupReplay {
         recovered.older_marks.extend(earlier.filter(|earlier| earlier.index < index));
         if self.last < index {
             (self.last, self.read) = (index, 0);
-            recovered.entries.clear();
+            self.drop_to(index);
         } else if retained == EntryRetention::Uncovered {
             self.drop_to(index);
         }
@@ -633,7 +640,28 @@ impl GroupReplay {
         let last = LogIndex(next.0.saturating_sub(1));
         if last > self.last {
             (self.last, self.read) = (last, 0);
-            self.recovered.entries.clear();
+            self.drop_to(last);
+        }
+    }
+
+    /// Returns the size of the data of the entries in memory, in bytes.
+    fn loaded_bytes(&self) -> u64 {
+        self.recovered.entries.iter().map(|entry| entry.data.len() as u64).sum()
+    }
+
+    /// Replaces the entries in memory that are known to be committed with a summary.
+    fn unload_committed(&mut self) {
+        let RecoveredGroup { hard_state, unloaded, entries, .. } = &mut self.recovered;
+        let committed = entries.partition_point(|entry| entry.index <= hard_state.commit);
+        for LogEntry { index, term, data, .. } in entries.drain(..committed) {
+            let bytes = size_of::<LogEntry>() + data.len();
+            let is_open = |run: &&mut UnloadedEntries| {
+                run.term == term && run.last.0 + 1 == index.0 && run.bytes < UNLOADED_RUN_BYTES
+            };
+            match unloaded.last_mut().filter(is_open) {
+                Some(run) => (run.last, run.bytes) = (index, run.bytes + bytes),
+                None => unloaded.push(UnloadedEntries { first: index, last: index, term, bytes }),
+            }
         }
     }
 
@@ -653,6 +681,10 @@ impl GroupReplay {
             self.last = last;
             let retained = self.recovered.entries.partition_point(|entry| entry.index < from);
             self.recovered.entries.truncate(retained);
+            self.recovered.unloaded.retain(|run| run.first < from);
+            if let Some(run) = self.recovered.unloaded.last_mut() {
+                run.last = run.last.min(last);
+            }
         }
     }
 
@@ -660,6 +692,10 @@ impl GroupReplay {
     fn drop_to(&mut self, index: LogIndex) {
         let dropped = self.recovered.entries.partition_point(|entry| entry.index <= index);
         self.recovered.entries.drain(..dropped);
+        self.recovered.unloaded.retain(|run| run.last > index);
+        if let Some(run) = self.recovered.unloaded.first_mut() {
+            run.first = run.first.max(LogIndex(index.0 + 1));
+        }
     }
 
     fn finish(mut self) -> RecoveredGroup {
