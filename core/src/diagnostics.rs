@@ -4,10 +4,12 @@
 //! statement parameters. The views are therefore chosen by name, and so are the log fields that the
 //! process keeps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_catalog::roles::ADMIN;
+use basalt_cluster::RingState;
+use basalt_cluster::activity::Activity;
 use basalt_plugin_abi::network::NetworkRequest;
 use basalt_plugin_abi::protocol::{Reply, decode};
 use basalt_runtime::Inspect;
@@ -20,11 +22,11 @@ use crate::inspect::describe_cluster;
 use crate::membership::message::DiagnosisScope;
 use crate::message::DescribeFormat;
 use crate::monitor::activity;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::{outbound, wait};
 
 /// The system views in a bundle. `pg_locks` is missing because it has the keys of advisory locks.
-const VIEWS: [&str; 15] = [
+const VIEWS: [&str; 17] = [
     "_pico_bucket",
     "_pico_db_config",
     "_pico_instance",
@@ -33,6 +35,7 @@ const VIEWS: [&str; 15] = [
     "_pico_tier",
     "basalt_stat_backup",
     "basalt_stat_cold_storage",
+    EXPIRY_VIEW,
     "basalt_stat_in_doubt",
     "basalt_stat_lock_waits",
     "basalt_stat_routing",
@@ -40,9 +43,12 @@ const VIEWS: [&str; 15] = [
     "pg_stat_activity",
     "pg_stat_database",
     "pg_stat_progress_rebalance",
+    "pg_stat_subscription_stats",
 ];
-/// The columns of those views that contain the text of statements.
-const STATEMENT_COLUMNS: [&str; 2] = ["query", "blocking_query"];
+/// The only one of those views that shows just the current database.
+const EXPIRY_VIEW: &str = "basalt_stat_expiry";
+/// The columns of those views that contain the text of statements, or errors that can quote a row.
+const PRIVATE_COLUMNS: [&str; 3] = ["query", "blocking_query", "last_error"];
 /// How long the process may take to provide its files.
 const HOST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -70,28 +76,51 @@ async fn cluster_files(instance: &InstanceHandle) -> Files {
         wait::next_turn(instance).await;
         let state = instance.borrow();
         let Some(ring) = &state.replicas.ring else { break };
-        let rows = (table.rows)(&VirtualTableContext {
-            pid: 0,
-            ring: &ring.state,
-            user: ADMIN,
-            search_path: &[],
-            settings: &[],
-            session: &Default::default(),
-            activity: &activity,
-            statistics: &state.analyze.tables,
-            now: state.env.now.wall.since_2000(),
-            keys: None,
-        });
-        let lines = rows.iter().map(|row| format!("{}\n", row_json(table, row)));
+        let rows = if table.name == EXPIRY_VIEW {
+            expiry_rows(&state, &ring.state, table, &activity)
+        } else {
+            view_rows(&state, &ring.state, table, &activity)
+        };
+        let lines = rows.iter().map(|row| format!("{row}\n"));
         files.insert(format!("views/{}.jsonl", table.name), lines.collect());
     }
     files
 }
 
-/// Returns `row` as an object with the text of each column, except for statements.
+/// Returns the rows of the expiry view `table` in every database, with the further column `datname`.
+fn expiry_rows(state: &State, ring: &RingState, table: &VirtualTable, activity: &Activity) -> Vec<Value> {
+    let (databases, mut rows) = (&ring.catalog.databases, Vec::new());
+    let expiring = activity.expiry.tables.iter().map(|progress| progress.table);
+    for database in expiring.filter_map(|id| databases.database_of(id)).collect::<BTreeSet<_>>() {
+        for mut row in view_rows(state, &ring.in_database(database), table, activity) {
+            row["datname"] = json!(databases.name(database));
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+/// Returns the rows of the view `table` as a superuser sees them in the database of `ring`.
+fn view_rows(state: &State, ring: &RingState, table: &VirtualTable, activity: &Activity) -> Vec<Value> {
+    let rows = (table.rows)(&VirtualTableContext {
+        pid: 0,
+        ring,
+        user: ADMIN,
+        search_path: &[],
+        settings: &[],
+        session: &Default::default(),
+        activity,
+        statistics: &state.analyze.tables,
+        now: state.env.now.wall.since_2000(),
+        keys: None,
+    });
+    rows.iter().map(|row| row_json(table, row)).collect()
+}
+
+/// Returns `row` as an object with the text of each column, except for the private ones.
 fn row_json(table: &VirtualTable, row: &[Datum]) -> Value {
     let columns = table.columns.iter().zip(row);
-    let columns = columns.filter(|((name, _), _)| !STATEMENT_COLUMNS.contains(name));
+    let columns = columns.filter(|((name, _), _)| !PRIVATE_COLUMNS.contains(name));
     let text = |ty, value: &Datum| (!value.is_null()).then(|| text_format::to_string(ty, value));
     columns.map(|((name, ty), value)| (*name, text(*ty, value))).collect()
 }

@@ -16,7 +16,7 @@ import time
 import psycopg
 import pytest
 
-from tests.harness.cluster import PASSWORD, Cluster, free_ports
+from tests.harness.cluster import PASSWORD, USER, Cluster, free_ports
 from tests.harness.paths import server_binary
 
 
@@ -319,6 +319,11 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tm
     cluster.nodes[0].flags = ["--hba-file", rules, "--log-level", "info,basalt_core=debug"]
     with cluster, psycopg.connect(cluster.live().url()) as db:
         cluster.live().admin("ALTER SYSTEM SET log_min_duration_statement = 0;\n")
+        cluster.live().admin(f"CREATE DATABASE other OWNER {USER};\n")
+        with psycopg.connect(cluster.live().url(), dbname="other", autocommit=True) as other:
+            other.execute("CREATE TABLE s (ends text) WITH (expires_at = 'ends::timestamptz')")
+            other.execute("INSERT INTO s VALUES ('Private-4')")
+            wait_until(lambda: value(other, "SELECT max(last_error) ~ 'Private' FROM basalt_stat_expiry"))
         db.execute("CREATE TABLE t (id text PRIMARY KEY)")
         db.commit()
         db.execute("INSERT INTO t VALUES (%s), ('Private-2')", ["Private-3"])
@@ -330,7 +335,9 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tm
     with tarfile.open(tmp_path / "bundle.tar.gz") as archive:
         members = [member for member in archive if member.isfile()]
         files = {m.name.partition("/")[2]: archive.extractfile(m).read().decode() for m in members}
-    assert len([name for name in files if name.startswith("views/")]) == 15
+    assert len([name for name in files if name.startswith("views/")]) == 17
+    expiry = json.loads(files["views/basalt_stat_expiry.jsonl"])
+    assert (expiry["datname"], expiry["relname"]) == ("other", "s")
     sessions = map(json.loads, files["views/pg_stat_activity.jsonl"].splitlines())
     assert ("app", "idle in transaction") in [(row["usename"], row["state"]) for row in sessions]
     assert "default_1_3" in files["status.txt"]
