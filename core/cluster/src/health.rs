@@ -28,6 +28,8 @@ pub struct InstanceHealth {
     pub is_replica_full: bool,
     /// The seconds for which the instance's outbound migration has waited for long transactions.
     pub blocked_move_seconds: u64,
+    /// Whether the instance has been told to stop, and waits for its open transactions.
+    pub is_draining: bool,
 }
 
 /// The memory, in bytes, of the lasting rows of a replica set. It excludes logs, old row versions,
@@ -73,6 +75,7 @@ wire_struct!(InstanceHealth {
     damaged_relations,
     is_replica_full,
     blocked_move_seconds,
+    is_draining,
 });
 wire_struct!(RowBytes { total, by_home, is_committing });
 wire_struct!(InDoubtSummary { count, age_seconds, awaited });

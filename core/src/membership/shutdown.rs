@@ -57,6 +57,8 @@ pub async fn shut_down(instance: InstanceHandle) {
         }
         tracing::info!(sessions = state.clients.count(), "shutting down: draining sessions");
         state.clients.wind_down();
+        // Report at once, so that `basalt status` shows even a short drain.
+        state.membership.reports.next_report = state.env.now.mono;
         state.env.now.mono + state.env.config.times.drain_timeout
     };
     drain_sessions(&instance, deadline).await;

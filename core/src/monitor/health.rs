@@ -30,6 +30,7 @@ pub fn measure(state: &State) -> InstanceHealth {
         blocked_move_seconds: (state.replicas.outbound_migration())
             .and_then(|outbound| outbound.blocked_since)
             .map_or(0, |since| state.env.now.mono.since(since).as_secs()),
+        is_draining: state.clients.is_draining,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use basalt_core::Control;
 
-use super::operations::health;
+use super::operations::{health, status};
 use super::upgrades::send_command;
 use super::*;
 
@@ -152,6 +152,9 @@ fn open_transaction_finishes_while_idle_sessions_are_closed() {
         assert!(world.received(stopping, idle, "57P01"));
         assert!(world.received(stopping, idle, "DThe session was idle"));
         assert!(health(&mut world, stopping).contains(r#""ready":false"#));
+        let (report, name) = (status(&mut world), format!("default_1_{}", stopping + 1));
+        assert!(report.contains(&format!("instance {name} is draining")), "{report}");
+        assert!(report.contains(&format!("\n{name}  Draining ")), "{report}");
         let statements = [("update t set n = 1 where id = 2", "UPDATE 1"), ("commit", "COMMIT")];
         world.expect(client, busy, &statements);
         assert_eq!(world.received(client, busy, "57P01"), stopping == client);

@@ -493,6 +493,10 @@ fn add_health_alerts(
     alerts: &mut Vec<Alert>,
 ) {
     let name = &instance.name;
+    if view.is_draining(instance) {
+        let text = format!("instance {name} is draining: it stops after its open transactions");
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    }
     let is_overdue = |in_doubt: &InDoubtSummary| in_doubt.age_seconds >= IN_DOUBT_SECONDS_MAX;
     if let Some(InDoubtSummary { count, age_seconds, awaited }) = health.in_doubt.filter(is_overdue)
     {

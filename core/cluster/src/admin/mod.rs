@@ -16,7 +16,7 @@ use basalt_base::{GroupId, InstanceId};
 
 use crate::RingState;
 use crate::governor::{ObservedGroup, ObservedInstance};
-use crate::topology::{Replicaset, ReplicasetState};
+use crate::topology::{Instance, Replicaset, ReplicasetState};
 
 pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
@@ -87,6 +87,12 @@ impl ClusterView<'_> {
 }
 
 impl ClusterView<'_> {
+    /// Returns whether `instance` has been told to stop, and still waits for its transactions.
+    fn is_draining(&self, instance: &Instance) -> bool {
+        let facts = self.instances.get(&instance.id).filter(|facts| facts.reachable);
+        instance.is_online() && facts.is_some_and(|facts| facts.health.is_draining)
+    }
+
     /// Returns the number of buckets that a replica set will own when rebalancing completes.
     /// Returns its current count if it does not take part in rebalancing.
     fn target_bucket_count(&self, set: &Replicaset) -> u64 {

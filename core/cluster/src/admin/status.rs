@@ -172,8 +172,8 @@ fn replicasets(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
     (rows > 0).then(|| table.render())
 }
 
-/// Renders the instances. If `is_large`, renders only unreachable ones, and returns `None` if there
-/// are none.
+/// Renders the instances. If `is_large`, renders only unreachable and draining ones, and returns
+/// `None` if there are none.
 fn instance_table(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
     let mut table = Table::new(&[
         "INSTANCE",
@@ -187,8 +187,8 @@ fn instance_table(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
         "ADDRESS",
         "UUID",
     ]);
-    let is_healthy =
-        |i: &Instance| i.is_online() && view.instances.get(&i.id).is_none_or(|own| own.reachable);
+    let is_reachable = |i: &Instance| view.instances.get(&i.id).is_none_or(|own| own.reachable);
+    let is_healthy = |i: &Instance| i.is_online() && is_reachable(i) && !view.is_draining(i);
     // An instance that is being expelled is listed until its Raft groups have removed it.
     let present =
         view.ring.instances.values().filter(|i| i.current.state != InstanceState::Expelled);
@@ -208,8 +208,13 @@ fn memory(used: MemoryUse) -> String {
 
 fn instance_row(view: &ClusterView<'_>, i: &Instance) -> Vec<String> {
     let (current, target) = (i.current.state.name(), i.target.state.name());
-    let state =
-        if current == target { current.to_owned() } else { format!("{current}→{target}") };
+    let state = if current != target {
+        format!("{current}→{target}")
+    } else if view.is_draining(i) {
+        "Draining".to_owned()
+    } else {
+        current.to_owned()
+    };
     let role = |group| view.role(group, i.id).map_or(String::new(), |p| p.name().to_owned());
     let domain: Vec<String> = i.failure_domain.0.iter().map(|(k, v)| format!("{k}={v}")).collect();
     let set = view.ring.replicasets.get(&i.replicaset);
