@@ -105,7 +105,8 @@ fn row_that_cannot_be_deleted_is_reported_until_it_can() {
         world.run(Duration::from_secs(4));
         let status = ask(world, Body::Status { request: 1 }).unwrap();
         let metrics = world.state(0, |state| state.inspect(Inspect::Metrics));
-        [status.contains("expired rows"), metrics.contains("basalt_expiry_failing_tables 1")]
+        let alert = "table public.s of database basalt has expired rows";
+        [status.contains(alert), metrics.contains("basalt_expiry_failing_tables 1")]
     };
     assert_eq!(is_reported(&mut world), [true; 2]);
     world.expect(0, A, &[(COUNTS, "<101 2999 2999>"), ("delete from pin", "DELETE 1")]);

@@ -620,12 +620,20 @@ fn add_load_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
     }
 }
 
-/// Returns an alert if the deletion of expired rows fails for any table.
-pub fn expiry_alerts(activity: &Activity) -> Option<Alert> {
+/// Returns an alert for each table whose expired rows cannot be deleted. The error is not quoted,
+/// because it can contain rows.
+pub fn expiry_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
     let failing = activity.expiry.tables.iter().filter(|progress| progress.last_error.is_some());
-    let count = failing.map(|progress| progress.table).collect::<BTreeSet<_>>().len();
-    let text = format!(
-        "{count} table(s) have expired rows that cannot be deleted; see basalt_stat_expiry"
-    );
-    (count > 0).then(|| Alert::new(AlertSeverity::Risk, text))
+    let failing: BTreeSet<_> = failing.map(|progress| progress.table).collect();
+    let databases = &catalog.databases;
+    let alert = |id| {
+        let (table, database) = (databases.table(id)?, databases.name(databases.database_of(id)?));
+        let text = format!(
+            "table {}.{} of database {database} has expired rows that cannot be deleted; see \
+             basalt_stat_expiry",
+            table.schema, table.name
+        );
+        Some(Alert::new(AlertSeverity::Risk, text))
+    };
+    failing.into_iter().filter_map(alert).collect()
 }

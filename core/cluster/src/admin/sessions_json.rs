@@ -75,7 +75,7 @@ pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String 
     let catalog = &ring.catalog;
     let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
     alerts.extend(cold_storage_alerts(activity));
-    alerts.extend(expiry_alerts(activity));
+    alerts.extend(expiry_alerts(activity, catalog));
     alerts.extend(subscription_alerts(activity, catalog));
     let cold = activity.cold.iter().map(|(id, cold)| (id.0.to_string(), cold_storage(cold)));
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();

@@ -37,7 +37,7 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
     let mut alerts = alerts::cluster_alerts(view);
     alerts.extend(alerts::blocked_move_alerts(view, activity));
     alerts.extend(alerts::cold_storage_alerts(activity));
-    alerts.extend(alerts::expiry_alerts(activity));
+    alerts.extend(alerts::expiry_alerts(activity, &view.ring.catalog));
     alerts.extend(alerts::subscription_alerts(activity, &view.ring.catalog));
     alerts.sort();
     let is_large = total > LISTED_INSTANCES_MAX;
