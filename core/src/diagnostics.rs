@@ -88,7 +88,12 @@ async fn cluster_files(instance: &InstanceHandle) -> Files {
 }
 
 /// Returns the rows of the expiry view `table` in every database, with the further column `datname`.
-fn expiry_rows(state: &State, ring: &RingState, table: &VirtualTable, activity: &Activity) -> Vec<Value> {
+fn expiry_rows(
+    state: &State,
+    ring: &RingState,
+    table: &VirtualTable,
+    activity: &Activity,
+) -> Vec<Value> {
     let (databases, mut rows) = (&ring.catalog.databases, Vec::new());
     let expiring = activity.expiry.tables.iter().map(|progress| progress.table);
     for database in expiring.filter_map(|id| databases.database_of(id)).collect::<BTreeSet<_>>() {
@@ -101,7 +106,12 @@ fn expiry_rows(state: &State, ring: &RingState, table: &VirtualTable, activity: 
 }
 
 /// Returns the rows of the view `table` as a superuser sees them in the database of `ring`.
-fn view_rows(state: &State, ring: &RingState, table: &VirtualTable, activity: &Activity) -> Vec<Value> {
+fn view_rows(
+    state: &State,
+    ring: &RingState,
+    table: &VirtualTable,
+    activity: &Activity,
+) -> Vec<Value> {
     let rows = (table.rows)(&VirtualTableContext {
         pid: 0,
         ring,

@@ -28,6 +28,30 @@ use crate::wait;
 const FIRST_PAGE_KEYS: usize = 16;
 const PAGE_KEYS: usize = 512;
 
+/// The OIDs of the functions whose result is a time that grows with one argument while the others
+/// are constant, each with the position of that argument.
+const MONOTONIC_FUNCTIONS: [(u32, usize); 19] = [
+    (1141, 0), // date + integer
+    (1142, 0), // date - integer
+    (2550, 1), // integer + date
+    (2071, 0), // date + interval
+    (2072, 0), // date - interval
+    (2546, 1), // interval + date
+    (1272, 0), // date + time
+    (1297, 0), // date + timetz
+    (2032, 0), // timestamp + interval
+    (2033, 0), // timestamp - interval
+    (2548, 1), // interval + timestamp
+    (1189, 0), // timestamptz + interval
+    (1190, 0), // timestamptz - interval
+    (2549, 1), // interval + timestamptz
+    (1158, 0), // to_timestamp(double precision)
+    (1159, 1), // timezone(text, timestamptz)
+    (2069, 1), // timezone(text, timestamp)
+    (1026, 1), // timezone(interval, timestamptz)
+    (2070, 1), // timezone(interval, timestamp)
+];
+
 /// The way to find the expired rows of one version of a table.
 pub struct ExpiryScan {
     table: TableRef,
@@ -189,16 +213,9 @@ fn monotonic_input(expr: &Expr) -> Option<&Expr> {
             Some(input)
         }
         Expr::Call { function, args } => {
-            let name: &str = &function.name;
-            let adds = is_time(expr) && (name.contains("_pl") || name.contains("_mi"));
-            match &args[..] {
-                [seconds] if name == "to_timestamp" => Some(seconds),
-                [zone, time] if name == "timezone" && zone.is_row_independent() => Some(time),
-                [time, offset] if adds && is_time(time) && offset.is_row_independent() => {
-                    Some(time)
-                }
-                _ => None,
-            }
+            let (_, growing) = MONOTONIC_FUNCTIONS.iter().find(|(oid, _)| *oid == function.oid)?;
+            let mut others = args.iter().enumerate().filter(|(position, _)| position != growing);
+            args.get(*growing).filter(|_| others.all(|(_, other)| other.is_row_independent()))
         }
         _ => None,
     }

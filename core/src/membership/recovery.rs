@@ -14,7 +14,8 @@ use basalt_storage::Store;
 use basalt_storage::disk::DiskHandle;
 use basalt_storage::snapshot::{self, SnapshotError};
 use basalt_storage::wal::{
-    self, LoadLimit, LogEntry, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries, Wal, WalConfig, WalError,
+    self, LoadLimit, LogEntry, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries, Wal,
+    WalConfig, WalError,
 };
 
 use super::boot_error::{BootError, corrupt_group, unusable};

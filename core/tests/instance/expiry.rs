@@ -132,6 +132,8 @@ fn index_spares_the_rows_that_have_not_expired() {
     for (expression, key) in [
         ("ends", "ends"),
         ("ends + interval '1 s'", "ends desc"),
+        ("interval '1 s' + ends", "ends"),
+        ("(ends at time zone 'UTC' - interval '1 s') at time zone 'UTC'", "ends"),
         ("greatest(ends, other)", "greatest(ends, other)"),
     ] {
         let mut world = replica_sets(1);

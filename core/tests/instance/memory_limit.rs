@@ -438,11 +438,16 @@ fn log_that_is_larger_than_the_limit_is_replayed_within_it() {
             while world.now < end {
                 world.step();
                 for at in restarted.iter().copied() {
-                    let bytes = world.state(at, |state| state.memory.counted_bytes(&state.replicas));
+                    let bytes =
+                        world.state(at, |state| state.memory.counted_bytes(&state.replicas));
                     assert!(bytes <= SMALL_LIMIT, "instance {at} of {count} has {bytes} bytes");
                 }
             }
-            assert!(restarted.iter().all(|at| has_caught_up(&world, *at)), "{}", status(&mut world));
+            assert!(
+                restarted.iter().all(|at| has_caught_up(&world, *at)),
+                "{}",
+                status(&mut world)
+            );
             world.connect(0, ConnId(8));
             world.expect(0, ConnId(8), &[("select 'n=' || sum(n) from u", "n=2400")]);
             world.check_stores();

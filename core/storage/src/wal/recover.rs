@@ -26,9 +26,8 @@ use super::batch::{Batch, BatchRead, SECTOR, SegmentIdentity, claimed_size, read
 use super::log::{RetentionTracker, Segment, Wal, change_of};
 use super::record::{BatchItem, LogEntry, Record, WalOwner, read_item};
 use super::{
-    HardState, LoadLimit, Lsn, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries, WAL_DIR,
-    WalConfig, WalError,
-    WalPosition, segment_path, segment_seq,
+    HardState, LoadLimit, Lsn, RecoveredGroup, RecoveredWal, SnapshotMark, UnloadedEntries,
+    WAL_DIR, WalConfig, WalError, WalPosition, segment_path, segment_seq,
 };
 use crate::DiskHandle;
 use crate::disk::ROOT_DIR;
@@ -109,7 +108,8 @@ pub async fn entries_after(
     mark: LogIndex,
     load_limit: Option<LoadLimit>,
 ) -> Result<RecoveredGroup, WalError> {
-    let mut replay = Replay::new(owner, EntryRetention::All, u64::MAX, load_limit).read(disk).await?;
+    let mut replay =
+        Replay::new(owner, EntryRetention::All, u64::MAX, load_limit).read(disk).await?;
     let mut found = replay.groups.remove(&group).unwrap_or_default();
     if found.missing_to() > mark {
         let at = WalPosition { segment_seq: replay.previous_seq.unwrap_or(1), offset: 0 };
@@ -184,7 +184,12 @@ fn corrupt<T>(at: WalPosition, reason: impl Into<String>) -> Result<T, WalError>
 }
 
 impl Replay {
-    fn new(owner: WalOwner, retention: EntryRetention, bytes_max: u64, load_limit: Option<LoadLimit>) -> Replay {
+    fn new(
+        owner: WalOwner,
+        retention: EntryRetention,
+        bytes_max: u64,
+        load_limit: Option<LoadLimit>,
+    ) -> Replay {
         Replay {
             owner,
             retention,
