@@ -9,6 +9,8 @@
 //!      └─ Project  id, embedding <=> $1 AS distance
 //!         └─ Scan    the 10 nearest rows that pass its filter, and those that tie with them
 //! ```
+//!
+//! Each partition of a table, or branch of a `UNION ALL`, is searched in this way.
 
 use basalt_base::codec::FormatVersion;
 use basalt_expr::Expr;
@@ -19,7 +21,7 @@ use crate::access_path::{ScanKey, implied_by, substitute_in_output, substitute_i
 use crate::catalog::Relation;
 use crate::cost;
 use crate::inverted_search::Searchable;
-use crate::logical::{Logical, Scan};
+use crate::logical::{Logical, Scan, SetKind};
 use crate::physical::{Access, Buckets, Physical, TopN};
 use crate::selectivity::SMALL_TABLE_ROWS;
 
@@ -35,28 +37,38 @@ const ENTRY: f64 = 0.2;
 const CANDIDATES_MIN: f64 = 128.0;
 const CANDIDATES_PER_ROW: f64 = 6.0;
 
-/// Returns the scan below the sort that feeds a `LIMIT` with this `input`, and the first key of the
-/// sort over the columns of the scanned table. Returns `None` unless that key is ascending and only
-/// projections are in between.
-fn sorted_scan(input: &mut Logical) -> Option<(&mut Scan, Expr)> {
+/// A scan, and a sort key over the columns of its table.
+type Source<'p> = (&'p mut Scan, Expr);
+
+/// Returns the scans below the sort that feeds a `LIMIT` with this `input`, each with the first key of
+/// the sort. Returns `None` unless that key is ascending and every row of the scans reaches the sort.
+fn sorted_scans(input: &mut Logical) -> Option<Vec<Source<'_>>> {
     match input {
-        Logical::Project { input, .. } => sorted_scan(input),
-        Logical::Mark(mark) => sorted_scan(&mut mark.input),
+        Logical::Project { input, .. } => sorted_scans(input),
+        Logical::Mark(mark) => sorted_scans(&mut mark.input),
         Logical::Sort { input, keys } => {
             let key = keys.first().filter(|key| key.order() == KeyOrder::ASCENDING)?;
-            source_of(input, key.expr.clone())
+            let mut sources = Vec::new();
+            add_sources(input, key.expr.clone(), &mut sources)?;
+            Some(sources)
         }
         _ => None,
     }
 }
 
-/// Returns the scan that supplies the rows of `plan`, and `key` over the columns of its table.
-fn source_of(plan: &mut Logical, mut key: Expr) -> Option<(&mut Scan, Expr)> {
+/// Appends the scans that supply the rows of `plan`, which is sorted by `key`, to `sources`.
+fn add_sources<'p>(
+    plan: &'p mut Logical,
+    mut key: Expr,
+    sources: &mut Vec<Source<'p>>,
+) -> Option<()> {
     match plan {
-        Logical::Project { input, exprs } if !exprs.iter().any(Expr::is_volatile) => {
+        Logical::Project { input, exprs } => {
             // Inlining anything but a lone key or plain columns could multiply the key's size.
             let is_plain = |at: usize| exprs[at].column_position().is_some();
-            if key.column_position().is_none() && !key.columns().all(is_plain) {
+            if exprs.iter().any(Expr::is_volatile)
+                || key.column_position().is_none() && !key.columns().all(is_plain)
+            {
                 return None;
             }
             key.rewrite(&mut |part| {
@@ -64,7 +76,17 @@ fn source_of(plan: &mut Logical, mut key: Expr) -> Option<(&mut Scan, Expr)> {
                     *part = exprs[*index].clone();
                 }
             });
-            source_of(input, key)
+            add_sources(input, key, sources)
+        }
+        // The gate of a partition passes all its rows or none.
+        Logical::Filter { input, conditions } => {
+            let is_gate = |condition: &Expr| !condition.reads_columns() && !condition.is_volatile();
+            conditions.iter().all(is_gate).then_some(())?;
+            add_sources(input, key, sources)
+        }
+        Logical::SetOperation { kind: SetKind::Union, all: true, left, right } => {
+            add_sources(left, key.clone(), sources)?;
+            add_sources(right, key, sources)
         }
         Logical::Scan(scan) => {
             key.rewrite(&mut |part| {
@@ -72,7 +94,8 @@ fn source_of(plan: &mut Logical, mut key: Expr) -> Option<(&mut Scan, Expr)> {
                     *index = scan.columns[*index];
                 }
             });
-            Some((scan, key))
+            sources.push((scan, key));
+            Some(())
         }
         _ => None,
     }
@@ -86,6 +109,7 @@ fn serving_index(scan: &Scan, key: Expr) -> Option<(usize, Expr)> {
     // The scan evaluates the key and its conditions twice for some rows, and never for others.
     let has_effects = |expr: &Expr| expr.is_volatile() || expr.calls_user_code();
     if table.indexes.iter().all(|index| index.is_tree())
+        || table.is_partitioned()
         || scan.locking.is_some()
         || scan.conditions.iter().chain([&key]).any(has_effects)
     {
@@ -104,10 +128,15 @@ fn serving_index(scan: &Scan, key: Expr) -> Option<(usize, Expr)> {
     Some((index, distance))
 }
 
-/// Makes the scan below a `LIMIT` of `wanted` rows with this `input` search for the nearest rows, if an
+/// Makes each scan below a `LIMIT` of `wanted` rows with this `input` search for the nearest rows, if an
 /// index can do that at less cost than the path that has been chosen.
 pub fn choose(input: &mut Logical, wanted: f64) {
-    let Some((scan, key)) = sorted_scan(input) else { return };
+    for (scan, key) in sorted_scans(input).unwrap_or_default() {
+        choose_for_scan(scan, key, wanted);
+    }
+}
+
+fn choose_for_scan(scan: &mut Scan, key: Expr, wanted: f64) {
     let Some(((index, _), choice)) = serving_index(scan, key).zip(scan.choice.as_mut()) else {
         return;
     };
@@ -124,38 +153,52 @@ pub fn choose(input: &mut Logical, wanted: f64) {
     }
 }
 
-/// Lowers the `input` of a `LIMIT` with `lower`, and gives its scan the search that has been
+/// Lowers the `input` of a `LIMIT` with `lower`, and gives its scans the searches that have been
 /// [chosen](choose), if any.
 pub(crate) fn lower_input(
     mut input: Logical,
     top: TopN,
     lower: fn(Logical) -> Physical,
 ) -> Physical {
+    let is_fixed = top.offset.iter().chain([&top.limit]).all(|count| !count.is_volatile());
     // The expressions can have changed since the choice, so the index is matched again.
-    let search = sorted_scan(&mut input).and_then(|(scan, key)| {
+    let search = |(scan, key): Source<'_>| {
         let is_chosen = matches!(scan.choice?.key, ScanKey::Nearest(_));
-        let is_fixed = top.offset.iter().chain([&top.limit]).all(|count| !count.is_volatile());
         (is_chosen && is_fixed).then(|| serving_index(scan, key))?
-    });
+    };
+    let sources = sorted_scans(&mut input).unwrap_or_default();
+    let searches: Vec<Option<(usize, Expr)>> = sources.into_iter().map(search).collect();
     let mut plan = lower(input);
-    if let Some((index, distance)) = search
-        && let Some(access) = first_access(&mut plan)
-    {
+    let mut accesses = Vec::new();
+    add_accesses(&mut plan, &mut accesses);
+    // A branch that is not lowered to a table scan would shift the later ones.
+    if accesses.len() != searches.len() {
+        return plan;
+    }
+    for (access, search) in accesses.into_iter().zip(searches) {
+        let Some((index, distance)) = search else { continue };
         let buckets = match access {
             Access::KeyRange { buckets, .. } => buckets.clone(),
             _ => Buckets::All,
         };
-        *access =
-            Access::Nearest { index, distance: Box::new(distance), top: Box::new(top), buckets };
+        let (distance, top) = (Box::new(distance), Box::new(top.clone()));
+        *access = Access::Nearest { index, distance, top, buckets };
     }
     plan
 }
 
-fn first_access(plan: &mut Physical) -> Option<&mut Access> {
+/// Appends the accesses of the lowered [`sorted_scans`] of `plan` to `accesses`.
+fn add_accesses<'p>(plan: &'p mut Physical, accesses: &mut Vec<&'p mut Access>) {
     match plan {
-        Physical::Scan(scan) => Some(&mut scan.access),
-        Physical::Project { input, .. } | Physical::Sort { input, .. } => first_access(input),
-        Physical::Mark(mark) => first_access(&mut mark.input),
-        _ => None,
+        Physical::Scan(scan) => accesses.push(&mut scan.access),
+        Physical::Project { input, .. }
+        | Physical::Filter { input, .. }
+        | Physical::Sort { input, .. } => add_accesses(input, accesses),
+        Physical::Mark(mark) => add_accesses(&mut mark.input, accesses),
+        Physical::Append { left, right } => {
+            add_accesses(left, accesses);
+            add_accesses(right, accesses);
+        }
+        _ => {}
     }
 }
