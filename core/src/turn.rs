@@ -205,8 +205,11 @@ impl State {
         let Some(ring) = &mut self.replicas.ring else { return true };
         let applied = ready.committed.iter().try_for_each(|entry| ring.apply(entry));
         ring.group.applied(ring.applied);
-        if let Err(reason) = applied {
-            self.env.stop(StopReason::Unusable(reason));
+        match applied {
+            Err(reason) => self.env.stop(StopReason::Unusable(reason)),
+            // The outcome of a draft and its new definitions then share one WAL write.
+            Ok(()) if !ready.committed.is_empty() => self.sync_schema(),
+            Ok(()) => {}
         }
         true
     }

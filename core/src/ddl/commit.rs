@@ -18,6 +18,7 @@ use basalt_cluster::draft::CommitRequest;
 use basalt_cluster::draft_registry::DraftEntry;
 use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
+use basalt_runtime::futures::Task;
 use basalt_session::audit::AuditOutcome;
 use basalt_session::{Interrupt, Transaction};
 
@@ -70,10 +71,13 @@ pub async fn commit(
         Ok(index) => {
             announce_commit(instance, transaction, index).await;
             txn::commit::forget(instance, transaction);
-            let deadline = propagate(instance, interrupt).await;
+            let deadline = propagation_deadline(instance);
+            let mut waits: Vec<Task<'_, ()>> =
+                vec![Box::pin(propagate(instance, interrupt, deadline))];
             if wait.is_none() {
-                broadcast::wait_for_propagation(instance, deadline).await;
+                waits.push(Box::pin(broadcast::wait_for_propagation(instance, deadline)));
             }
+            wait::join(waits).await;
             Ok(())
         }
         Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
@@ -212,14 +216,11 @@ async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, i
     }
 }
 
-/// Waits briefly until the replica sets have the new schema, and returns the deadline of that wait.
-async fn propagate(instance: &InstanceHandle, interrupt: &Interrupt) -> Mono {
-    let deadline = propagation_deadline(instance);
+/// Waits until the replica sets have the new schema, or until `deadline`.
+async fn propagate(instance: &InstanceHandle, interrupt: &Interrupt, deadline: Mono) {
     let (groups, version) = {
         let state = instance.borrow();
-        let Some(ring) = state.replicas.ring.as_ref().map(|ring| &ring.state) else {
-            return deadline;
-        };
+        let Some(ring) = state.replicas.ring.as_ref().map(|ring| &ring.state) else { return };
         let is_up = |group: &&GroupId| ring.has_online_majority(**group);
         let groups: BTreeSet<GroupId> =
             state.replicas.bucket_map.groups().iter().filter(is_up).copied().collect();
@@ -228,5 +229,4 @@ async fn propagate(instance: &InstanceHandle, interrupt: &Interrupt) -> Mono {
     let reach = |group: &GroupId| wait_for_schema(instance, *group, version, deadline);
     // This takes long if a replica set has to apply the transaction's deferred writes first.
     wait::unless_interrupted(interrupt, wait::join(groups.iter().map(reach))).await;
-    deadline
 }

@@ -26,7 +26,11 @@ pub async fn wait_for_schema(
     loop {
         let request = ShardRequest::Draft(DraftRequest::WaitForSchema { version });
         match call_shard(instance, group, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_ready => return true,
+            RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_ready => {
+                let state = &mut *instance.borrow_mut();
+                state.rpc.confirmed_schemas.insert(group, (status.schema, state.env.now.mono));
+                return true;
+            }
             RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_queued => {
                 deadline = instance.borrow().env.now.mono + timeout;
             }
@@ -37,8 +41,8 @@ pub async fn wait_for_schema(
 }
 
 impl State {
-    /// Applies the outcomes of closed drafts and the changes to the catalog, as part of
-    /// housekeeping on a replica set's leader.
+    /// Applies the outcomes of closed drafts and the changes to the catalog, if this instance
+    /// leads a replica set.
     pub fn sync_schema(&mut self) {
         let (Some(ring), Some(shard)) = (&self.replicas.ring, &self.replicas.shard) else { return };
         if !self.is_shard_leader() || shard.has_pending_schema_change() {

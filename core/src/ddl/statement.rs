@@ -31,7 +31,7 @@ use basalt_session::{Call, LockWait, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::schema::{IndexDef, TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::backfill::RowAccess;
@@ -490,7 +490,11 @@ async fn execute_resolved(
     let catalog = push(owners, call.context, resolution)?;
     transaction.next_statement();
     transaction.record_row_locks();
-    owners.install(stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id))).await?;
+    let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
+    let unfilled = unfilled_global_indexes(tables.clone(), ops);
+    let hidden = unfilled.iter().map(|(_, _, hidden)| *hidden);
+    let changed = stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id));
+    owners.install(changed.chain(hidden)).await?;
     for (sequence, SequenceValue { last, is_called }) in sequences {
         owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;
     }
@@ -498,8 +502,9 @@ async fn execute_resolved(
         databases::copy_rows(owners, &catalog, new).await?;
     }
     // Fill the global indexes first, because the validation of foreign keys may use them.
-    let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
-    fill_global_indexes(owners, call, tables.clone(), ops).await?;
+    for (table, index, _) in unfilled {
+        backfill::fill_global_index(owners, call, table, index).await?;
+    }
     for table in tables {
         let committed = &stored[&table.id];
         for index in table.valid_indexes().filter_map(|index| committed.invalid_index(index.id)) {
@@ -553,26 +558,23 @@ fn changed_tables(owners: Owners<'_>, ops: &[SchemaOp]) -> SqlResult<BTreeMap<Ta
     })
 }
 
-/// Fills the index tables of `tables` to which the statement's `ops` have given empty storage.
-async fn fill_global_indexes(
-    owners: Owners<'_>,
-    call: &Call<'_>,
-    tables: impl Iterator<Item = &TableRef>,
+/// Returns the global indexes of `tables` to which the statement's `ops` have given empty storage,
+/// each with its table and the ID of its index table.
+fn unfilled_global_indexes<'t>(
+    tables: impl Iterator<Item = &'t TableRef>,
     ops: &[SchemaOp],
-) -> SqlResult<()> {
+) -> Vec<(&'t TableRef, &'t IndexDef, TableId)> {
     let is_emptied = |id: TableId| {
         ops.iter().any(|op| matches!(op, SchemaOp::Truncate { table, .. } if table.id == id))
     };
+    let mut unfilled = Vec::new();
     for table in tables.filter(|table| table.has_global_indexes() && !is_emptied(table.id)) {
         for index in &table.indexes {
             let hidden = table.global_index(index.id).map(|global| global.table().id);
-            if let Some(hidden) = hidden.filter(|hidden| is_emptied(*hidden)) {
-                owners.install([hidden]).await?;
-                backfill::fill_global_index(owners, call, table, index).await?;
-            }
+            unfilled.extend(hidden.filter(|id| is_emptied(*id)).map(|id| (table, index, id)));
         }
     }
-    Ok(())
+    unfilled
 }
 
 /// Names the default tier in the request for a `table` that names an engine. Picodata shards such a

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::raft;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::horizon::Horizon;
@@ -18,6 +19,9 @@ use super::relay_state::Reachability;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
 use crate::message::{BootId, Request};
+
+/// How long a replica set that has confirmed its schema version is presumed to be available.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_millis(50);
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
@@ -40,6 +44,8 @@ pub struct RpcState {
     /// The term and commit index that each replica set's leader last reported, for the ids of
     /// forwarded writes.
     pub log_positions: BTreeMap<GroupId, (Term, LogIndex)>,
+    /// The schema version that each replica set's leader last confirmed, and the time of that.
+    pub confirmed_schemas: BTreeMap<GroupId, (CatalogVersion, Mono)>,
     /// The positions that the leaders of other replica sets have last reported.
     pub horizon: Horizon,
     pub(super) frames: Frames,
@@ -80,6 +86,7 @@ impl RpcState {
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
             log_positions: BTreeMap::new(),
+            confirmed_schemas: BTreeMap::new(),
             horizon: Horizon::default(),
             raft_batches: Vec::new(),
             frames: Frames::default(),
@@ -90,5 +97,13 @@ impl RpcState {
             unsent_releases: Rc::default(),
             outcomes: OutcomeQueues::default(),
         }
+    }
+
+    /// Returns whether the leader of `group` has confirmed just before `now` that it has reached the
+    /// schema `version`, as it has between the statements of a migration.
+    pub fn has_confirmed(&self, group: GroupId, version: CatalogVersion, now: Mono) -> bool {
+        self.confirmed_schemas.get(&group).is_some_and(|(confirmed, at)| {
+            *confirmed >= version && now.since(*at) < CONFIRMATION_LIFETIME
+        })
     }
 }

@@ -62,6 +62,29 @@ fn transfer_with_a_log_row_sends_the_minimum_of_requests() {
     }
 }
 
+#[test]
+fn statement_of_a_migration_needs_one_wal_write_per_step() {
+    let mut world = replica_sets(2);
+    world.nodes[0].drops_outgoing = record;
+    let writes = |world: &World| world.state(0, |s| s.env.collector.metrics.wal_batches);
+    // An index needs a reservation, an installation, a fence, a prepare, a decision and its outcome.
+    for (sql, writes_max, requests_max) in [
+        ("create table t (id int primary key, a int, b int)", 3, 1),
+        ("create index on t (a)", 6, 6),
+        ("create unique index on t (b)", 6, 8),
+    ] {
+        let before = writes(&world);
+        SENT.take();
+        world.query(0, A, sql);
+        while !world.is_ready(0, A) {
+            world.step();
+        }
+        assert!(world.received(0, A, "CREATE"), "{sql}: {:?}", world.response(0, A));
+        let (written, sent) = (writes(&world) - before, SENT.take());
+        assert!(written <= writes_max && sent.len() <= requests_max, "{sql}: {written}, {sent:?}");
+    }
+}
+
 /// Sends one statement on each of `sessions` of the instance `at` in the same turn, and returns the
 /// requests that the instance sent for them.
 fn simultaneous_requests(

@@ -236,7 +236,7 @@ fn rows_come_to_store_an_expression_while_writers_continue() {
                            as 'begin raise exception ''fired''; end'; create trigger refuse before
                            update on t for each row when (old.k = 200) execute function refuse()";
             world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION"), (trigger, "CREATE TRIGGER")]);
-            run_first_stage(world, DDL, &format!("create {index}"));
+            run_until_unfenced(world, DDL, &format!("create {index}"));
             let begin = "begin isolation level read committed";
             let holds = format!("{begin}; update t set v = 5 where k = 5");
             world.expect(0, IDLE, &[(&holds, "UPDATE 1")]);

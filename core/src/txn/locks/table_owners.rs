@@ -189,7 +189,12 @@ impl Owners<'_> {
                 return Err(no_leader(group));
             }
         };
-        wait::join(self.groups(placement).into_iter().map(reach)).await.into_iter().collect()
+        let mut groups = self.groups(placement);
+        groups.retain(|group| {
+            let state = self.instance.borrow();
+            !state.rpc.has_confirmed(*group, version, state.env.now.mono)
+        });
+        wait::join(groups.into_iter().map(reach)).await.into_iter().collect()
     }
 
     /// Returns whether the replica sets that responded with `statuses` own all buckets of
