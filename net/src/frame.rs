@@ -5,12 +5,12 @@
 //!      0     4  length of the kind and payload, little-endian
 //!      4     4  CRC-32 of the kind and payload, little-endian
 //!      8     1  kind: 0 fast-lane message, 1 bulk-lane message, 2 hello, 3 challenge, 4 proof,
-//!               5 refusal
+//!               5 refusal, 6 roster, 7 addressed message
 //!      9     …  payload
 //! ```
 //!
 //! A connection starts with a [`handshake`](crate::handshake), after which it carries only
-//! messages.
+//! messages, and the [rosters](crate::roster) of its ends.
 //!
 //! Any malformed frame closes the connection, so a corrupt message is never delivered. Messages in
 //! flight are lost when a connection closes, which the higher-level protocols tolerate.
@@ -44,7 +44,7 @@ pub enum FrameError {
     UnknownKind(u8),
 }
 
-/// The type of a frame: a message on one of the lanes, or a step of the handshake.
+/// The type of a frame: a message, a step of the handshake, or a roster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameKind {
     Message(Lane),
@@ -52,6 +52,9 @@ pub enum FrameKind {
     Challenge,
     Proof,
     Refusal,
+    Roster,
+    /// A fast-lane message that [names](crate::roster::Addressing) its sender and recipient.
+    Addressed,
 }
 
 impl FrameKind {
@@ -63,6 +66,8 @@ impl FrameKind {
             FrameKind::Challenge => 3,
             FrameKind::Proof => 4,
             FrameKind::Refusal => 5,
+            FrameKind::Roster => 6,
+            FrameKind::Addressed => 7,
         }
     }
 
@@ -74,6 +79,8 @@ impl FrameKind {
             3 => Ok(FrameKind::Challenge),
             4 => Ok(FrameKind::Proof),
             5 => Ok(FrameKind::Refusal),
+            6 => Ok(FrameKind::Roster),
+            7 => Ok(FrameKind::Addressed),
             other => Err(FrameError::UnknownKind(other)),
         }
     }
@@ -170,7 +177,9 @@ mod tests {
             Just(FrameKind::Hello),
             Just(FrameKind::Challenge),
             Just(FrameKind::Proof),
-            Just(FrameKind::Refusal)
+            Just(FrameKind::Refusal),
+            Just(FrameKind::Roster),
+            Just(FrameKind::Addressed)
         ]
     }
 

@@ -35,7 +35,10 @@ use crate::frame::{self, FrameError, FrameKind};
 use crate::secret::{Secret, SecretName, Secrets};
 
 /// The protocol version of the framing and the handshake.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
+/// The first version in which an initiator with an address reads [rosters](crate::roster). Release
+/// 0.2 has version 3.
+pub const VERSION_ROSTERS: u16 = 4;
 /// The oldest protocol version that this build can communicate with. Release 0.1 has version 2.
 pub const VERSION_OLDEST: u16 = 3;
 
@@ -185,6 +188,8 @@ impl Initiator {
 pub struct Responder {
     secret: Secret,
     initiator: PeerIdentity,
+    /// The protocol version of the initiator.
+    pub version: u16,
     hello: Bytes,
     challenge: Bytes,
 }
@@ -199,7 +204,7 @@ impl Responder {
         nonce: Nonce,
         hello: Bytes,
     ) -> Result<(Responder, Bytes), HandshakeError> {
-        let (initiator, names) = read_hello(hello.clone())?;
+        let (version, initiator, names) = read_hello(hello.clone())?;
         let common = secrets.names().find(|name| names.contains(name));
         let secret = common.and_then(|name| secrets.get(name)).ok_or(PeerRefusal::Secret)?;
         check_cluster(local, &initiator)?;
@@ -210,7 +215,7 @@ impl Responder {
         let challenge = w.into_bytes();
         let proof = signature(secret, RESPONDER_LABEL, &hello, &challenge).finalize().into_bytes();
         let out = frame(FrameKind::Challenge, &[&challenge[..], &proof[..]].concat())?;
-        Ok((Responder { secret: secret.clone(), initiator, hello, challenge }, out))
+        Ok((Responder { secret: secret.clone(), initiator, version, hello, challenge }, out))
     }
 
     /// Verifies the connecting side's final handshake frame and returns the authenticated peer.
@@ -282,7 +287,8 @@ fn read_identity(r: &mut Reader) -> CodecResult<PeerIdentity> {
     })
 }
 
-fn read_hello(payload: Bytes) -> Result<(PeerIdentity, Vec<SecretName>), HandshakeError> {
+/// Returns the initiator's version, its identity and the names of its secrets.
+fn read_hello(payload: Bytes) -> Result<(u16, PeerIdentity, Vec<SecretName>), HandshakeError> {
     let mut r = Reader::new(payload, "peer hello");
     let (version, oldest) = read_versions(&mut r)?;
     if oldest > VERSION || version < VERSION_OLDEST {
@@ -290,7 +296,7 @@ fn read_hello(payload: Bytes) -> Result<(PeerIdentity, Vec<SecretName>), Handsha
     }
     let initiator = read_identity(&mut r)?;
     let _nonce: Nonce = array(&mut r)?;
-    Ok((initiator, r.list(|r| Ok(SecretName(array(r)?)))?))
+    Ok((version, initiator, r.list(|r| Ok(SecretName(array(r)?)))?))
 }
 
 fn read_versions(r: &mut Reader) -> CodecResult<(u16, u16)> {

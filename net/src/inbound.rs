@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -11,10 +12,12 @@ use basalt_core::runtime::PeerAddr;
 use crate::clients::accept_each;
 use crate::flow_control::FlowControl;
 use crate::frame::{FrameDecoder, FrameError, FrameKind};
+use crate::handshake::VERSION_ROSTERS;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, yield_once};
 use crate::metrics::add;
 use crate::peer_auth::{HANDSHAKE_TIMEOUT, PeerAuthError, PeerAuthenticator, SecretWatch};
-use crate::platform::{Platform, Reader, TlsNegotiation, with_timeout};
+use crate::platform::{Platform, Reader, TlsNegotiation, with_timeout, write_all};
+use crate::roster::{Addressing, Roster};
 use crate::state_machine::Wire;
 
 /// The reason for dropping an inbound peer connection.
@@ -28,6 +31,8 @@ enum InboundError {
     Message(#[from] CodecError),
     #[error("unexpected handshake frame after authentication")]
     SecondHandshake,
+    #[error("the sender of a message is not in the peer's roster")]
+    UnknownSender,
     #[error("the connection's cluster secret was revoked")]
     Revoked,
     #[error("the connection does not use TLS, which this instance requires")]
@@ -95,14 +100,16 @@ async fn serve<P: Platform, M: Wire>(
         return Err(if has_sent { InboundError::Plaintext } else { PeerAuthError::Closed.into() });
     }
     let mut decoder = FrameDecoder::new();
-    let authenticated =
+    let (authenticated, version) =
         authenticator.respond(platform, inbox, &mut reader, &mut writer, &mut decoder).await?;
     decoder.allow_messages();
     let flow_control = Rc::new(FlowControl::default());
     let from = match authenticated.address {
         Some(peer) => {
             inbox.push(ReactorInput::PeerSeen { peer: peer.clone() });
-            RemoteEnd::Peer(peer, writer)
+            let (inbox, flow_control) = (inbox.clone(), flow_control.clone());
+            platform.spawn(send_rosters(inbox, writer, flow_control, version));
+            RemoteEnd::Peer(peer)
         }
         None => {
             let requester = inbox.next_requester_address();
@@ -115,20 +122,48 @@ async fn serve<P: Platform, M: Wire>(
         }
     };
     let secret_watch = authenticator.watch_secret(authenticated.secret);
+    let (roster, gate) = (Roster::default(), flow_control);
     let mut connection =
-        Inbound { inbox: inbox.clone(), decoder, from, secret_watch, gate: flow_control };
+        Inbound { inbox: inbox.clone(), decoder, from, roster, secret_watch, gate };
     let outcome = connection.read(&mut reader).await;
-    if let RemoteEnd::Requester(requester) = connection.from {
-        inbox.push(ReactorInput::RequesterDisconnected { requester });
+    match connection.from {
+        RemoteEnd::Peer(_) => connection.gate.shut_down(),
+        RemoteEnd::Requester(requester) => {
+            inbox.push(ReactorInput::RequesterDisconnected { requester });
+        }
     }
     outcome
 }
 
+/// Keeps `writer` open until `flow_control` is shut down. If a peer of the protocol `version` reads
+/// rosters, sends it that of this process, and again whenever it changes.
+async fn send_rosters<P: Platform, M>(
+    inbox: Rc<Inbox<P, M>>,
+    mut writer: P::Writer,
+    flow_control: Rc<FlowControl>,
+    version: u16,
+) {
+    let mut sending = pin!(async {
+        loop {
+            let changed = inbox.roster_changed.notified();
+            let frame = inbox.roster.borrow().to_frame();
+            if version >= VERSION_ROSTERS && write_all(&mut writer, frame).await.is_err() {
+                return;
+            }
+            changed.await;
+        }
+    });
+    poll_fn(|context| match flow_control.poll_may_write(context) {
+        Ok(()) => sending.as_mut().poll(context),
+        Err(_) => Poll::Ready(()),
+    })
+    .await;
+}
+
 /// The sender at the other end of an inbound connection.
-enum RemoteEnd<W> {
-    /// An instance with its own address. The writer is kept because dropping it would close the
-    /// connection.
-    Peer(PeerAddr, W),
+enum RemoteEnd {
+    /// An instance with its own address.
+    Peer(PeerAddr),
     /// A client without an address, which gets its responses on this connection.
     Requester(PeerAddr),
 }
@@ -136,7 +171,9 @@ enum RemoteEnd<W> {
 struct Inbound<P: Platform, M> {
     inbox: Rc<Inbox<P, M>>,
     decoder: FrameDecoder,
-    from: RemoteEnd<P::Writer>,
+    from: RemoteEnd,
+    /// The instances for which the peer may send. It is empty until the peer has sent its roster.
+    roster: Roster,
     secret_watch: SecretWatch,
     gate: Rc<FlowControl>,
 }
@@ -174,11 +211,20 @@ impl<P: Platform, M: Wire> Inbound<P, M> {
             return Err(InboundError::Revoked);
         }
         while let Some((kind, payload)) = self.decoder.next_frame()? {
-            let FrameKind::Message(_) = kind else { return Err(InboundError::SecondHandshake) };
-            let msg = M::decode(payload)?;
-            add(&self.inbox.counters.peer_messages_received, 1);
-            let (RemoteEnd::Peer(from, _) | RemoteEnd::Requester(from)) = &self.from;
-            self.inbox.push(ReactorInput::Peer { from: from.clone(), msg });
+            match (kind, &self.from) {
+                (FrameKind::Message(_), RemoteEnd::Peer(from) | RemoteEnd::Requester(from)) => {
+                    let msg = M::decode(payload)?;
+                    add(&self.inbox.counters.peer_messages_received, 1);
+                    self.inbox.push(ReactorInput::Peer { from: from.clone(), msg });
+                }
+                (FrameKind::Roster, RemoteEnd::Peer(_)) => self.roster = Roster::decode(payload)?,
+                (FrameKind::Addressed, _) => {
+                    let (Addressing { from, to }, message) = Addressing::split(payload)?;
+                    let from = self.roster.address(from).ok_or(InboundError::UnknownSender)?;
+                    self.inbox.push(ReactorInput::Addressed { from: from.clone(), to, message });
+                }
+                _ => return Err(InboundError::SecondHandshake),
+            }
         }
         Ok(())
     }

@@ -8,11 +8,12 @@ use std::task::{Context, Poll};
 use basalt_core::base::ConnId;
 use basalt_core::runtime::{ConnKind, Inspect, Lane, PeerAddr};
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::flow_control::FlowControl;
 use crate::metrics::Counters;
 use crate::platform::Platform;
+use crate::roster::{Position, Roster};
 use crate::shared_port::{Greeting, HandshakePermit};
 use crate::wakeup::Doorbell;
 
@@ -88,6 +89,18 @@ pub enum ReactorInput<P: Platform, M> {
         lane: Lane,
         dial: u64,
     },
+    /// The peer of the outbound fast-lane connection `dial` has described its process.
+    Roster {
+        peer: PeerAddr,
+        dial: u64,
+        roster: Arc<Roster>,
+    },
+    /// An encoded message for the instance `to` of this process has arrived on a shared link.
+    Addressed {
+        from: PeerAddr,
+        to: Position,
+        message: Bytes,
+    },
     /// A peer with an address connected to this instance, so it is probably reachable.
     PeerSeen {
         peer: PeerAddr,
@@ -136,6 +149,9 @@ pub struct Inbox<P: Platform, M> {
     waiting_readers: RefCell<Vec<std::task::Waker>>,
     next_requester: Cell<u64>,
     pub counters: Counters,
+    /// The instances of this process, and the signal that wakes the tasks that send it to peers.
+    pub roster: RefCell<Roster>,
+    pub roster_changed: Notify,
 }
 
 impl<P: Platform, M> Inbox<P, M> {
@@ -148,6 +164,8 @@ impl<P: Platform, M> Inbox<P, M> {
             waiting_readers: RefCell::default(),
             next_requester: Cell::new(1),
             counters: Counters::default(),
+            roster: RefCell::default(),
+            roster_changed: Notify::new(),
         }
     }
 

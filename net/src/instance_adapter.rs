@@ -1,7 +1,7 @@
 //! Implements the reactor's `Machine` and `Wire` traits for the database instance.
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::message::Msg;
+use basalt_core::message::{Body, Msg};
 use basalt_core::pgwire::Startup;
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
 use basalt_core::{Instance, ProcessClients};
@@ -64,5 +64,9 @@ impl Wire for Msg {
 
     fn decode(bytes: Bytes) -> CodecResult<Msg> {
         Msg::decode(bytes)
+    }
+
+    fn needs_own_link(&self) -> bool {
+        matches!(self.body(), Body::Raft(_))
     }
 }

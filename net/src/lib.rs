@@ -23,7 +23,7 @@
 //!
 //! Instances communicate only with peers that know the cluster's [`secret`], as proved by the
 //! [`handshake`] on each connection. TLS terminates in [`tokio_platform`], so all other code sees
-//! plaintext.
+//! plaintext. The instances of a process use [`shared_links`] to reach other processes.
 
 mod affinity;
 pub mod clients;
@@ -49,8 +49,10 @@ pub mod platform;
 mod plugin_network;
 pub mod reactor;
 pub mod recent_log;
+pub mod roster;
 mod saturation;
 pub mod secret;
+pub mod shared_links;
 pub mod shared_port;
 pub mod slab;
 pub mod stall_detector;

@@ -4,7 +4,8 @@
 //! *frame*, which takes one slot of the buffer and wakes the neighbor once. The sender also sets its
 //! bit in the neighbor's bitmap, so that a turn examines only the buffers that have mail. If a buffer
 //! is full, the frame keeps growing until the neighbor has made room. The frames also carry the
-//! clients of the [shared port](crate::shared_port).
+//! clients of the [shared port](crate::shared_port), and the traffic of [shared
+//! links](crate::shared_links).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use crate::roster::{Position, Roster};
+use crate::shared_links::LinkMail;
 use crate::shared_port::Handover;
 use crate::wakeup::Doorbell;
 
@@ -20,11 +23,14 @@ use crate::wakeup::Doorbell;
 const MAILBOX_FRAMES: usize = 64;
 /// The number of items in an unsent frame at which further messages are dropped, as a network might.
 const FRAME_ITEMS_MAX: usize = 4096;
+/// The size of the encoded messages in an unsent frame at which further ones are dropped.
+const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// An item in a mailbox.
 pub enum Mail<M> {
     Message(M),
     Client(Box<Handover>),
+    Link(LinkMail),
 }
 
 /// The set of neighbors that have sent mail to an instance or have exited, by their position in it.
@@ -79,6 +85,8 @@ struct Neighbor<M> {
     address: PeerAddr,
     /// The items that have yet to enter `outgoing`.
     frame: Vec<Mail<M>>,
+    /// The size of the encoded messages in `frame`.
+    frame_bytes: usize,
     outgoing: Producer<Vec<Mail<M>>>,
     incoming: Consumer<Vec<Mail<M>>>,
     notifier: Notifier,
@@ -89,7 +97,10 @@ struct Neighbor<M> {
 
 /// One instance's mailboxes to and from the other instances of its process, and its own doorbell.
 pub struct Neighbors<M> {
+    /// The other instances, in the order of their positions in the process.
     all: Vec<Neighbor<M>>,
+    /// The position of this instance in the process.
+    own: Position,
     /// The position in `all` of each address.
     positions: BTreeMap<PeerAddr, usize>,
     /// The positions of the neighbors whose `frame` is not empty.
@@ -106,14 +117,15 @@ impl<M> Neighbors<M> {
     /// Creates an empty set, for the only instance of a process.
     pub fn none() -> Neighbors<M> {
         let (all, positions, unsent, pending, doorbell, clients) = Default::default();
-        Neighbors { all, positions, unsent, pending, doorbell, clients, counted_clients: 0 }
+        Neighbors { all, own: 0, positions, unsent, pending, doorbell, clients, counted_clients: 0 }
     }
 
     /// Connects the instances with the given advertised addresses pairwise. Returns each instance's
     /// mailboxes, in the same order.
     pub fn connect(addresses: &[PeerAddr]) -> Vec<Neighbors<M>> {
         let mut sets: Vec<_> = addresses.iter().map(|_| Neighbors::none()).collect();
-        for set in &mut sets {
+        for (own, set) in (0..).zip(&mut sets) {
+            set.own = own;
             set.pending = Arc::new(PendingSenders::new(addresses.len() - 1));
         }
         for left in 0..addresses.len() {
@@ -148,6 +160,7 @@ impl<M> Neighbors<M> {
         self.all.push(Neighbor {
             address,
             frame,
+            frame_bytes: 0,
             outgoing,
             incoming,
             notifier,
@@ -162,6 +175,14 @@ impl<M> Neighbors<M> {
 
     pub fn addresses(&self) -> impl Iterator<Item = &PeerAddr> {
         self.all.iter().map(|neighbor| &neighbor.address)
+    }
+
+    /// Returns the roster of a process that has just started, in which this instance has the address
+    /// `own`.
+    pub fn roster(&self, own: &PeerAddr) -> Roster {
+        let mut addresses: Vec<_> = self.addresses().cloned().map(Some).collect();
+        addresses.insert(self.own.into(), Some(own.clone()));
+        Roster { addresses, own: self.own, is_closing: false }
     }
 
     /// Returns each neighbor with its number of clients, including those that are on their way.
@@ -190,6 +211,26 @@ impl<M> Neighbors<M> {
             self.push(position, Mail::Message(msg));
         }
         Ok(has_room)
+    }
+
+    /// Queues `mail` for the instance at the position `to` in the process, until
+    /// [`Neighbors::flush`]. Returns false if it has a message that was dropped instead.
+    pub fn post(&mut self, to: Position, mail: LinkMail) -> bool {
+        assert_ne!(to, self.own, "an instance has no mailbox to itself");
+        let position = usize::from(to - Position::from(to > self.own));
+        let bytes = mail.message_bytes();
+        let Some(neighbor) = self.all.get_mut(position).filter(|neighbor| !neighbor.has_exited)
+        else {
+            return bytes.is_none();
+        };
+        let is_full =
+            neighbor.frame.len() >= FRAME_ITEMS_MAX || neighbor.frame_bytes >= FRAME_BYTES_MAX;
+        if is_full && bytes.is_some() {
+            return false;
+        }
+        neighbor.frame_bytes += bytes.unwrap_or(0);
+        self.push(position, Mail::Link(mail));
+        true
     }
 
     /// Passes `client` to the instance `to`. Returns it if that instance cannot take it now.
@@ -224,6 +265,7 @@ impl<M> Neighbors<M> {
             if neighbor.outgoing.is_full() {
                 return true;
             }
+            neighbor.frame_bytes = 0;
             let pushed = neighbor.outgoing.push(std::mem::take(&mut neighbor.frame));
             assert!(pushed.is_ok(), "a mailbox with one producer has lost its free slot");
             neighbor.notifier.notify();
@@ -283,6 +325,7 @@ impl<M> Drop for Neighbors<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shared_links::LinkId;
     use crate::shared_port::HandoverStep;
 
     #[test]
@@ -334,7 +377,7 @@ mod tests {
         let mut all = Vec::new();
         let take = |_: &PeerAddr, mail| match mail {
             Mail::Message(number) => all.push(number),
-            Mail::Client(_) => panic!("no client was handed over"),
+            Mail::Client(_) | Mail::Link(_) => panic!("only messages were sent"),
         };
         neighbors.receive(take, |_| panic!("no instance has exited"));
         all
@@ -355,6 +398,27 @@ mod tests {
         assert!(first.has_pending() && !second.has_pending());
         assert_eq!(received(&mut first), [0; 0]);
         assert_eq!(received(&mut second), Vec::from_iter(MAILBOX_FRAMES..count));
+    }
+
+    #[test]
+    fn a_stalled_instance_costs_only_its_own_messages_and_no_withdrawal() {
+        let addresses = ["a:1", "b:2", "c:3"].map(PeerAddr::new);
+        let mut sets = Neighbors::<usize>::connect(&addresses);
+        let (from, message) = (PeerAddr::new("d:4"), bytes::Bytes::from(vec![0; 1 << 20]));
+        let mail = LinkMail::Inbound { from: from.clone(), message };
+        let count = MAILBOX_FRAMES + (FRAME_BYTES_MAX >> 20);
+        for number in 0..=count {
+            assert_eq!(sets[1].post(2, mail.clone()), number < count);
+            sets[1].flush();
+        }
+        assert!(sets[1].post(0, mail));
+        let link = LinkId { carrier: 1, dial: 1, peer: from };
+        assert!(sets[1].post(2, LinkMail::Withdrawal { link, is_lost: true }));
+        let mut items = 0;
+        for receiver in [2, 1, 2] {
+            sets[receiver].receive(|_, _| items += 1, |_| {});
+        }
+        assert_eq!(items, count + 1);
     }
 
     #[test]

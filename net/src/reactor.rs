@@ -347,6 +347,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         neighbors: Neighbors<M::Msg>,
     ) -> Reactor<P, M> {
         let ReactorIo { platform, inbox, disk, plugin_network } = io;
+        inbox.roster.replace(neighbors.roster(authenticator.advertised()));
         let mut events = vec![Event::Boot];
         events.extend(neighbors.addresses().map(|peer| Event::LinkUp { peer: peer.clone() }));
         Reactor {
@@ -435,9 +436,13 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             if self.doorbell.is_killed() {
                 return Some(StopReason::Shutdown);
             }
+            self.links.stop_sharing();
             self.events.push(Event::Shutdown);
         }
         let now = self.platform.now();
+        self.links.review(now.mono, &mut self.events);
+        // The messages that this instance carries for others do not wait for its own work.
+        self.flush_links();
         if now.mono >= self.timer.at {
             self.timer.at = Mono::NEVER;
             self.clients.report_flushed(&mut self.events);
@@ -455,10 +460,10 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.authenticator.learn_cluster(|| self.machine.cluster());
         let stop = self.execute_effects(now.mono);
         // The neighbors can work during the system calls that follow.
-        self.neighbors.flush();
+        self.flush_mail();
         self.clients.flush(&mut self.events);
         self.neighbors.publish_client_count(self.clients.count());
-        self.links.flush(&mut self.events);
+        self.flush_links();
         let ended = self.platform.now().mono;
         self.turn_ended = self.machine.measures_turn().then_some(ended);
         if let Some(percent) = self.saturation.observe(now.mono, ended) {
@@ -468,6 +473,28 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         let stalls = &mut *self.inbox.counters.stall_detector.borrow_mut();
         stalls.observe(ended, ended.since(now.mono), &work, || self.platform.cpu_time());
         stop
+    }
+
+    /// Writes the output of the links, and passes on their mail.
+    #[inline]
+    fn flush_links(&mut self) {
+        if self.links.has_output() {
+            self.flush_mail();
+            self.links.flush(&mut self.events);
+            // A link that has just failed withdraws its offer.
+            self.flush_mail();
+        }
+    }
+
+    #[inline]
+    fn flush_mail(&mut self) {
+        if !self.links.mail.is_empty() {
+            for (to, mail) in self.links.mail.drain(..) {
+                let is_queued = self.neighbors.post(to, mail);
+                add(&self.inbox.counters.peer_messages_dropped, usize::from(!is_queued));
+            }
+        }
+        self.neighbors.flush();
     }
 
     fn gather(&mut self) {
@@ -488,6 +515,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                     events.push(Event::Peer { from: from.clone(), msg });
                 }
                 Mail::Client(client) => handovers.push((from.clone(), client)),
+                Mail::Link(mail) => self.links.on_mail(mail, events),
             },
             |peer| exited.push(peer.clone()),
         );
@@ -513,6 +541,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
             self.platform.spawn(succession.serve(platform, inbox, self.authenticator.clone()));
         }
+        self.links.on_neighbor_exit(&peer, &mut self.events);
         self.events.push(Event::LinkDown { peer });
     }
 
@@ -618,19 +647,34 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             },
             ReactorInput::WriteFailed { buffer } => match buffer {
                 WriteBufferId::Client(conn) => self.clients.on_disconnect(conn),
-                WriteBufferId::Peer { peer, lane, dial } => self.links.on_closed(peer, lane, dial),
+                WriteBufferId::Peer { peer, lane, dial } => {
+                    self.links.on_closed((peer, lane), dial, &mut self.events);
+                    None
+                }
                 WriteBufferId::Requester(requester) => {
                     self.links.on_requester_disconnected(requester)
                 }
             },
             ReactorInput::Connected { peer, lane, dial, writer } => {
-                self.links.on_connected(peer, lane, dial, writer)
-            }
-            ReactorInput::DialFailed { peer, lane } => {
-                self.links.on_dial_failed(peer, lane, self.platform.now().mono);
+                self.links.on_connected((peer, lane), dial, writer, &mut self.events);
                 None
             }
-            ReactorInput::PeerClosed { peer, lane, dial } => self.links.on_closed(peer, lane, dial),
+            ReactorInput::DialFailed { peer, lane } => {
+                self.links.on_dial_failed((peer, lane), self.platform.now().mono, &mut self.events);
+                None
+            }
+            ReactorInput::PeerClosed { peer, lane, dial } => {
+                self.links.on_closed((peer, lane), dial, &mut self.events);
+                None
+            }
+            ReactorInput::Roster { peer, dial, roster } => {
+                self.links.on_roster(peer, dial, roster, &mut self.events);
+                None
+            }
+            ReactorInput::Addressed { from, to, message } => {
+                self.links.on_addressed(from, to, message, &mut self.events);
+                None
+            }
             ReactorInput::PeerSeen { peer } => {
                 self.links.on_peer_seen(&peer);
                 None
@@ -697,7 +741,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 Effect::Send { to, lane, msg } => match self.neighbors.send(&to, msg) {
                     Ok(true) => add(&self.inbox.counters.peer_messages_sent, 1),
                     Ok(false) => add(&self.inbox.counters.peer_messages_dropped, 1),
-                    Err(msg) => self.links.send(to, lane, &msg, now),
+                    Err(msg) => self.links.send(to, lane, &msg, now, &mut self.events),
                 },
                 Effect::Disk { op, operation } => {
                     add(&self.inbox.counters.disk_operations, 1);

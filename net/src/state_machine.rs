@@ -62,4 +62,10 @@ pub trait Wire: Send + Sized + 'static {
 
     /// Decodes a message. The bytes are untrusted input.
     fn decode(bytes: Bytes) -> CodecResult<Self>;
+
+    /// Returns whether messages like this one should not wait for the other cores that a [shared
+    /// link](crate::shared_links) passes through.
+    fn needs_own_link(&self) -> bool {
+        false
+    }
 }

@@ -16,6 +16,7 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic where it fails")]
 
 mod conformance;
+mod shared_links;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -54,6 +55,10 @@ impl Wire for Text {
 
     fn decode(bytes: Bytes) -> CodecResult<Text> {
         Ok(Text(bytes))
+    }
+
+    fn needs_own_link(&self) -> bool {
+        self.0.starts_with(b"raft")
     }
 }
 

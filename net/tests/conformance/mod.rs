@@ -4,6 +4,7 @@ use std::thread;
 
 use basalt_core::runtime::host_conformance::{ClientAction, ConformanceClient, ConformanceTest};
 
+use super::shared_links::{ToyProcess, config_at, eventually};
 use super::*;
 
 impl From<Bytes> for Text {
@@ -79,4 +80,38 @@ fn tokio_host_passes_the_conformance_suite() {
     assert_eq!(run_scripted_client(driver.bound.pg.as_ref().unwrap()), Ok(()));
     restarted.join().unwrap().stop();
     driver.stop();
+}
+
+/// Starts a process with a toy, and a conformance machine whose peer is `other`. Only the toy listens
+/// on its address, so messages pass through a shared link and a mailbox at each of its ends.
+fn start_conformance_process(addresses: &[String; 2], other: &str) -> ToyProcess {
+    ToyProcess::start(addresses, |position, dir, neighbors| {
+        let config = config_at(dir, &addresses[position], position == 0);
+        if position == 0 {
+            return try_start(dir, config, neighbors).unwrap();
+        }
+        let other = PeerAddr::new(other);
+        let make = move |bound: &BoundAddresses| {
+            ConformanceHarness(ConformanceTest::new(bound.advertise.clone(), other))
+        };
+        start_machine(dir, config, None, neighbors, make).unwrap()
+    })
+}
+
+#[test]
+fn shared_links_pass_the_conformance_suite_when_a_whole_process_restarts() {
+    let (near, far) = ([free_port(), free_port()], [free_port(), free_port()]);
+    let driver = start_conformance_process(&near, &far[1]);
+    let other = start_conformance_process(&far, "");
+    for (process, peer) in [(&driver, &far[0]), (&other, &near[0])] {
+        process.send(0, peer, "raft");
+        eventually("a link to share", || process.logged(0, &format!("up {peer}")) == 1);
+    }
+    let restarted = thread::spawn(move || {
+        other.instance(1).ended.recv_timeout(2 * TIMEOUT).unwrap().unwrap();
+        drop(other);
+        start_conformance_process(&far, "")
+    });
+    assert_eq!(run_scripted_client(driver.instance(1).bound.pg.as_ref().unwrap()), Ok(()));
+    drop(restarted.join().unwrap());
 }

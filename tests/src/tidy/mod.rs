@@ -110,6 +110,8 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "metrics",
             "wakeup",
             "frame",
+            "roster",
+            "shared_links",
             "secret",
             "handshake",
             "flow_control",

@@ -1,9 +1,10 @@
-//! Outbound peer connections: one per peer and lane, opened by the sender.
+//! Outbound peer connections: at most one per peer and lane, opened by the sender.
 //!
 //! Each lane has its own connection, so that a snapshot cannot delay a heartbeat. The bulk
-//! connection is opened on first use. A connection carries messages only from the side that opened
-//! it, and the opposite direction has its own. The exception is responses to requesters (peers
-//! without an address), which use the requester's inbound connection.
+//! connection is open only while it is in use, and the fast lane can use a [shared
+//! link](crate::shared_links) instead of its own. A connection carries messages only from the side
+//! that opened it, and the opposite direction has its own. The exception is responses to requesters
+//! (peers without an address), which use the requester's inbound connection.
 //!
 //! ```text
 //!            send                  connected                  closed, failed
@@ -20,37 +21,37 @@
 //! message is ever retransmitted. A connection whose secret has been revoked is closed and
 //! reopened.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::pin::pin;
+mod dialer;
+mod sharing;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::runtime::{Event, Lane, Mono, PeerAddr, Rng};
 use bytes::Bytes;
 
+use self::dialer::{BackoffWakeup, Dialer};
 use crate::flow_control::FlowControl;
 use crate::frame::{self, FrameKind};
-use crate::handshake::AuthenticatedPeer;
-use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
+use crate::inbox::{Inbox, WriteBufferId};
 use crate::metrics::add;
-use crate::peer_auth::{PeerAuthError, PeerAuthenticator};
-use crate::platform::{Platform, with_timeout};
+use crate::peer_auth::PeerAuthenticator;
+use crate::platform::Platform;
+use crate::roster::{Position, Roster};
+use crate::shared_links::{LinkMail, Offer, Routes};
 use crate::state_machine::Wire;
 use crate::write_buffer::WriteBuffer;
 
 /// The number of queued bytes per connection at which further messages are dropped.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// The lifetime of a connection to an instance that advertises another address than the dialed one.
-/// The dialed address may be a valid alias, so the connection is used. However, a stale DNS record
-/// may also have led to the wrong instance, and only a new connection resolves the name again.
-const ALIAS_LIFETIME: Duration = Duration::from_secs(5);
 /// Dialing an unreachable peer stops once no message has been sent to it for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for which a link stays open after the last message that needs it.
+const DEDICATION_TIME: Duration = Duration::from_secs(5);
+/// The size in bytes above which a message needs a link of its own.
+const SHARED_MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LinkState {
@@ -69,7 +70,31 @@ struct PeerLink<W> {
     frames: Vec<u8>,
     last_used: Mono,
     dirty: bool,
+    /// The time until which no shared link may replace this one.
+    dedicated_until: Mono,
+    /// The time until which other instances may still send frames for a withdrawn offer.
+    draining_until: Mono,
+    /// The instances of the peer's process, if it has sent them on the current connection.
+    roster: Option<Arc<Roster>>,
+    /// The current offer of this link to its group.
+    offer: Option<Arc<Offer>>,
 }
+
+impl<W: crate::platform::Writer> PeerLink<W> {
+    fn queued_bytes(&self) -> usize {
+        self.buffer.queued_bytes() + self.frames.len()
+    }
+
+    /// Adds this link, which has `key`, to the `dirty` ones that are flushed in this turn.
+    fn schedule_flush(&mut self, key: LinkKey, dirty: &mut Vec<LinkKey>) {
+        if !std::mem::replace(&mut self.dirty, true) {
+            dirty.push(key);
+        }
+    }
+}
+
+/// The peer and lane of a link.
+pub type LinkKey = (PeerAddr, Lane);
 
 /// The inbound connection of a peer without an address, on which responses are sent.
 struct Requester<W> {
@@ -83,12 +108,19 @@ pub struct OutboundLinks<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     authenticator: Rc<PeerAuthenticator>,
-    links: BTreeMap<(PeerAddr, Lane), PeerLink<P::Writer>>,
+    links: BTreeMap<LinkKey, PeerLink<P::Writer>>,
     requesters: BTreeMap<PeerAddr, Requester<P::Writer>>,
-    dirty: Vec<(PeerAddr, Lane)>,
+    dirty: Vec<LinkKey>,
     dirty_requesters: Vec<PeerAddr>,
     jitter: Rng,
     next_dial: u64,
+    /// The shared links. A peer has no route while the own fast link to it is up.
+    routes: Routes,
+    next_review: Mono,
+    /// The peers whose last link event was `LinkUp`.
+    reported_up: BTreeSet<PeerAddr>,
+    /// The items for other instances of the process, which the reactor passes to their mailboxes.
+    pub mail: Vec<(Position, LinkMail)>,
 }
 
 impl<P: Platform, M: Wire> OutboundLinks<P, M> {
@@ -108,30 +140,58 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
             dirty_requesters: Vec::new(),
             jitter,
             next_dial: 1,
+            routes: Routes::default(),
+            next_review: Mono::default(),
+            reported_up: BTreeSet::new(),
+            mail: Vec::new(),
         }
     }
 
-    /// Queues `msg` for the peer `to` on the connection for `lane`, connecting if necessary. It is
-    /// written at the end of the turn, or dropped if the queue is full. `now` is recorded as the
-    /// link's last use.
-    pub fn send(&mut self, to: PeerAddr, lane: Lane, msg: &M, now: Mono) {
+    /// Queues `msg` for the peer `to` on a connection for `lane`, connecting if necessary. It is
+    /// written at the end of the turn, or dropped if the queue is full. Appends `LinkUp` to `events`
+    /// if a shared link already reaches a new peer.
+    pub fn send(
+        &mut self,
+        to: PeerAddr,
+        lane: Lane,
+        msg: &M,
+        now: Mono,
+        events: &mut Vec<Event<M>>,
+    ) {
         if to.is_reply_only() {
             return self.send_to_requester(to, lane, msg);
         }
         let key = (to, lane);
-        if !self.links.contains_key(&key) {
-            self.open(key.clone(), now);
+        // A message that needs its own link still takes the shared one while that is being dialed,
+        // so that an election does not wait for a handshake.
+        let is_sent = lane == Lane::Fast && self.send_shared(&key, msg, events);
+        let mut is_dedicated = lane == Lane::Bulk || msg.needs_own_link();
+        if is_sent && !is_dedicated {
+            return;
         }
+        self.open(&key, now);
         let Some(link) = self.links.get_mut(&key) else { return };
         link.last_used = now;
-        let queued_bytes = link.buffer.queued_bytes() + link.frames.len();
-        if !queue(&mut link.frames, queued_bytes, lane, msg) {
-            return add(&self.inbox.counters.peer_messages_dropped, 1);
+        if !is_sent {
+            let queued_bytes = link.queued_bytes();
+            if !queue(&mut link.frames, queued_bytes, lane, msg) {
+                return add(&self.inbox.counters.peer_messages_dropped, 1);
+            }
+            add(&self.inbox.counters.peer_messages_sent, 1);
+            is_dedicated |= link.queued_bytes() - queued_bytes > SHARED_MESSAGE_BYTES_MAX;
+            link.schedule_flush(key, &mut self.dirty);
         }
-        add(&self.inbox.counters.peer_messages_sent, 1);
-        if !link.dirty {
-            link.dirty = true;
-            self.dirty.push(key);
+        if is_dedicated {
+            link.dedicated_until = now + DEDICATION_TIME;
+        }
+    }
+
+    /// Appends the event for the new state of the fast lane to `peer`, if that is a change.
+    fn report(&mut self, peer: &PeerAddr, is_up: bool, events: &mut Vec<Event<M>>) {
+        if is_up && self.reported_up.insert(peer.clone()) {
+            events.push(Event::LinkUp { peer: peer.clone() });
+        } else if !is_up && self.reported_up.remove(peer) {
+            events.push(Event::LinkDown { peer: peer.clone() });
         }
     }
 
@@ -151,8 +211,11 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
     }
 
     /// Creates the outbound link for the peer and lane in `key`, marked as last used at `now`, and
-    /// spawns the task that connects it.
-    fn open(&mut self, key: (PeerAddr, Lane), now: Mono) {
+    /// spawns the task that connects it. Does nothing if the link exists.
+    fn open(&mut self, key: &LinkKey, now: Mono) {
+        if self.links.contains_key(key) {
+            return;
+        }
         let flow_control = Rc::new(FlowControl::default());
         let buffer = WriteBuffer::new(None, flow_control.clone());
         let wakeup = Rc::new(BackoffWakeup::default());
@@ -164,13 +227,17 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
             frames: Vec::new(),
             last_used: now,
             dirty: false,
+            dedicated_until: now,
+            draining_until: now,
+            roster: None,
+            offer: None,
         };
         self.links.insert(key.clone(), link);
         let dialer = Dialer {
             platform: self.platform.clone(),
             inbox: self.inbox.clone(),
             authenticator: self.authenticator.clone(),
-            peer: key.0,
+            peer: key.0.clone(),
             lane: key.1,
             flow_control,
             wakeup,
@@ -182,37 +249,49 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         self.platform.spawn(dialer.run());
     }
 
+    /// Removes the link with `key`, and stops its dialer.
+    fn close(&mut self, key: &LinkKey) {
+        if let Some(link) = self.links.remove(key) {
+            assert!(link.offer.is_none(), "a link that is on offer is being closed");
+            link.buffer.flow_control().shut_down();
+        }
+    }
+
+    /// Starts to use the new connection `dial` for the peer and lane in `key`.
     pub fn on_connected(
         &mut self,
-        peer: PeerAddr,
-        lane: Lane,
+        key: LinkKey,
         dial: u64,
         writer: P::Writer,
-    ) -> Option<Event<M>> {
-        let link = self.links.get_mut(&(peer.clone(), lane))?;
+        events: &mut Vec<Event<M>>,
+    ) {
+        let Some(link) = self.links.get_mut(&key) else { return };
         link.state = LinkState::Up;
         link.dial = dial;
         link.buffer.set_writer(writer);
-        if !link.dirty {
-            link.dirty = true;
-            self.dirty.push((peer.clone(), lane));
-        }
+        link.schedule_flush(key.clone(), &mut self.dirty);
+        let (peer, lane) = key;
         tracing::debug!(peer = %peer.0, ?lane, "connected to peer");
-        (lane == Lane::Fast).then_some(Event::LinkUp { peer })
+        if lane == Lane::Fast {
+            self.routes.remove(&peer);
+            self.report(&peer, true, events);
+        }
     }
 
-    /// Drops the messages queued for `peer` on `lane` after a failed connection attempt, because
-    /// they would be stale on reconnect. Stops redialing if the link has been unused for
+    /// Drops the messages queued for the peer and lane in `key` after a failed connection attempt,
+    /// because they would be stale on reconnect. Stops redialing if the link has been unused for
     /// `IDLE_TIMEOUT`.
-    pub fn on_dial_failed(&mut self, peer: PeerAddr, lane: Lane, now: Mono) {
+    pub fn on_dial_failed(&mut self, key: LinkKey, now: Mono, events: &mut Vec<Event<M>>) {
         add(&self.inbox.counters.peer_dials_failed, 1);
-        let key = (peer, lane);
         let Some(link) = self.links.get_mut(&key) else { return };
         link.buffer.reset();
         link.frames.clear();
         if now.since(link.last_used) >= IDLE_TIMEOUT {
-            link.buffer.flow_control().shut_down();
-            self.links.remove(&key);
+            self.close(&key);
+        }
+        if key.1 == Lane::Fast {
+            let has_route = self.routes.choose(&key.0);
+            self.report(&key.0, has_route, events);
         }
     }
 
@@ -224,19 +303,26 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         dialing.for_each(|link| link.wakeup.signal());
     }
 
-    /// Handles the close of the connection to `peer` with the ID `dial`, and drops its queued
-    /// messages. Returns a `LinkDown` event if the connection carried the fast lane. Reconnection
-    /// is automatic.
-    pub fn on_closed(&mut self, peer: PeerAddr, lane: Lane, dial: u64) -> Option<Event<M>> {
-        let link = self.links.get_mut(&(peer.clone(), lane))?;
+    /// Handles the close of the connection `dial` for the peer and lane in `key`, and drops its
+    /// queued messages. Appends `LinkDown` for each peer whose fast lane it carried. Reconnection is
+    /// automatic.
+    pub fn on_closed(&mut self, key: LinkKey, dial: u64, events: &mut Vec<Event<M>>) {
+        let Some(link) = self.links.get_mut(&key) else { return };
         if link.dial != dial || link.state != LinkState::Up {
-            return None;
+            return;
         }
         link.state = LinkState::Dialing;
         link.buffer.reset();
         link.frames.clear();
+        link.roster = None;
+        let (offer, (peer, lane)) = (link.offer.take(), key);
         tracing::debug!(peer = %peer.0, ?lane, "lost connection to peer");
-        (lane == Lane::Fast).then_some(Event::LinkDown { peer })
+        if lane == Lane::Fast {
+            self.report(&peer, false, events);
+        }
+        if let Some(offer) = offer {
+            self.announce(LinkMail::Withdrawal { link: offer.link.clone(), is_lost: true }, events);
+        }
     }
 
     /// Takes back the socket's `writer` for `peer` and `lane` after a background task has written
@@ -246,10 +332,7 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         let Some(link) = self.links.get_mut(&(peer.clone(), lane)) else { return };
         if link.dial == dial && link.state == LinkState::Up {
             link.buffer.set_writer(writer);
-            if !link.dirty {
-                link.dirty = true;
-                self.dirty.push((peer, lane));
-            }
+            link.schedule_flush((peer, lane), &mut self.dirty);
         }
     }
 
@@ -280,6 +363,12 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         }
     }
 
+    /// Returns whether there is output to flush, or mail to pass on.
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        !(self.dirty.is_empty() && self.dirty_requesters.is_empty() && self.mail.is_empty())
+    }
+
     /// Flushes each connection used in this turn with one write, and appends `LinkDown` events for
     /// links that fail.
     pub fn flush(&mut self, events: &mut Vec<Event<M>>) {
@@ -292,7 +381,7 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
             let id = || WriteBufferId::Peer { peer: peer.clone(), lane, dial };
             if link.buffer.flush(&self.platform, &self.inbox, id).is_err() {
                 // The dialer sees the same failure on its read half and reconnects.
-                events.extend(self.on_closed(peer, lane, dial));
+                self.on_closed((peer, lane), dial, events);
             }
         }
         self.dirty = dirty;
@@ -320,169 +409,5 @@ fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M
             tracing::error!(%error, "could not encode peer message; dropping it");
             false
         }
-    }
-}
-
-/// A signal that ends a dialer's backoff early.
-#[derive(Debug, Default)]
-struct BackoffWakeup {
-    signaled: Cell<bool>,
-    waker: RefCell<Option<Waker>>,
-}
-
-impl BackoffWakeup {
-    fn signal(&self) {
-        self.signaled.set(true);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
-
-    /// Waits until `sleep` completes or the signal arrives. Returns whether the signal arrived.
-    async fn interrupts(&self, sleep: impl Future<Output = ()>) -> bool {
-        let mut sleep = pin!(sleep);
-        poll_fn(|context| {
-            if self.signaled.take() {
-                return Poll::Ready(true);
-            }
-            self.waker.replace(Some(context.waker().clone()));
-            sleep.as_mut().poll(context).map(|()| false)
-        })
-        .await
-    }
-}
-
-/// The task that keeps one link connected, redialing with exponential backoff.
-struct Dialer<P: Platform, M> {
-    platform: P,
-    inbox: Rc<Inbox<P, M>>,
-    authenticator: Rc<PeerAuthenticator>,
-    peer: PeerAddr,
-    lane: Lane,
-    flow_control: Rc<FlowControl>,
-    wakeup: Rc<BackoffWakeup>,
-    jitter: Rng,
-    dial: u64,
-}
-
-impl<P: Platform, M: Wire> Dialer<P, M> {
-    async fn run(mut self) {
-        let mut backoff = BACKOFF_MIN;
-        while !self.flow_control.is_shut_down() {
-            self.dial += 1;
-            let (peer, lane, dial) = (self.peer.clone(), self.lane, self.dial);
-            let mut connected = false;
-            match self.connect().await {
-                Ok((mut reader, writer, authenticated)) => {
-                    connected = true;
-                    self.inbox.push(ReactorInput::Connected {
-                        peer: peer.clone(),
-                        lane,
-                        dial,
-                        writer,
-                    });
-                    if self.wait_until_closed(&mut reader, &authenticated).await {
-                        backoff = BACKOFF_MIN;
-                    }
-                    self.inbox.push(ReactorInput::PeerClosed { peer, lane, dial });
-                }
-                Err(error) => {
-                    self.log_failure(&error);
-                    self.inbox.push(ReactorInput::DialFailed { peer, lane });
-                }
-            }
-            // The minimum delay cannot be interrupted, because another host may claim the peer's
-            // address any number of times.
-            let min_delay = self.jittered(BACKOFF_MIN);
-            self.platform.sleep(min_delay).await;
-            let remaining_delay = self.jittered(backoff - BACKOFF_MIN);
-            if connected {
-                // Ignore the signal, or two peers that keep disconnecting each other would never
-                // back off.
-                self.platform.sleep(remaining_delay).await;
-                self.wakeup.signaled.set(false);
-            } else if self.wakeup.interrupts(self.platform.sleep(remaining_delay)).await {
-                backoff = BACKOFF_MIN;
-                continue;
-            }
-            backoff = (backoff * 2).min(BACKOFF_MAX);
-        }
-    }
-
-    /// Returns a random duration between half of `time` and `time`.
-    fn jittered(&mut self, time: Duration) -> Duration {
-        let half = time.as_nanos() as u64 / 2;
-        Duration::from_nanos(half + self.jitter.below(half + 1))
-    }
-
-    async fn connect(&self) -> Result<(P::Reader, P::Writer, AuthenticatedPeer), PeerAuthError> {
-        let (mut reader, mut writer) = self.platform.connect(&self.peer.0).await?;
-        let handshake = self
-            .authenticator
-            .initiate(&self.platform, &self.inbox, &mut reader, &mut writer)
-            .await;
-        Ok((reader, writer, handshake?))
-    }
-
-    /// Logs a failed dial. An authentication failure is a rate-limited warning, because it needs an
-    /// operator. An unreachable peer is logged at debug level, because higher layers report it.
-    fn log_failure(&self, error: &PeerAuthError) {
-        let peer = &self.peer.0;
-        let now = self.platform.now().mono;
-        if error.is_rejection() && self.authenticator.should_log(peer, now) {
-            tracing::warn!(%peer, "peer authentication failed: {error}");
-        } else {
-            tracing::debug!(%peer, %error, "could not connect to peer");
-        }
-    }
-
-    /// Waits until the connection that `reader` belongs to closes, or the secret with which the
-    /// peer `authenticated` is revoked. Returns whether the connection lasted long enough to reset
-    /// the reconnect backoff.
-    async fn wait_until_closed(
-        &self,
-        reader: &mut P::Reader,
-        authenticated: &AuthenticatedPeer,
-    ) -> bool {
-        let start = self.platform.now().mono;
-        let mut revoked = pin!(self.authenticator.watch_secret(authenticated.secret).revoked());
-        let closed = poll_fn(|context| {
-            let is_shut = matches!(self.flow_control.poll_may_read(context), Poll::Ready(Err(_)));
-            if is_shut || revoked.as_mut().poll(context).is_ready() {
-                return Poll::Ready(());
-            }
-            // A peer sends nothing on its inbound connections, so any read result means the end.
-            self.inbox.poll_read(reader, context, |_| ()).map(|_| ())
-        });
-        if authenticated.address.as_ref() == Some(&self.peer) {
-            closed.await;
-        } else {
-            with_timeout(&self.platform, ALIAS_LIFETIME, closed).await;
-        }
-        self.platform.now().mono.since(start) >= BACKOFF_MAX
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::task::Context;
-
-    use super::*;
-
-    #[test]
-    fn a_wakeup_interrupts_one_wait_and_is_never_lost() {
-        let wakeup = BackoffWakeup::default();
-        let mut context = Context::from_waker(Waker::noop());
-        let mut waits = |wakeup: &BackoffWakeup| {
-            let mut wait = Box::pin(wakeup.interrupts(std::future::pending()));
-            let first = wait.as_mut().poll(&mut context);
-            wakeup.signal();
-            (first, wait.as_mut().poll(&mut context))
-        };
-        assert_eq!(waits(&wakeup), (Poll::Pending, Poll::Ready(true)));
-        assert_eq!(waits(&wakeup), (Poll::Pending, Poll::Ready(true)));
-        wakeup.signal();
-        assert_eq!(pin!(wakeup.interrupts(async {})).poll(&mut context), Poll::Ready(true));
-        assert_eq!(pin!(wakeup.interrupts(async {})).poll(&mut context), Poll::Ready(false));
     }
 }
