@@ -39,39 +39,59 @@ pub fn expand(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> SqlResult<Vec<
 }
 
 /// Returns the token indexes at which `TABLE name` begins a query: at the start of the statement,
-/// or after an opening parenthesis, a set operator or `CREATE … AS`. On failure, returns the index
-/// of an invalid token after the name.
+/// or after a parenthesis, a set operator, `AS` or the other clauses that precede a query. On
+/// failure, returns the index of an invalid token after the name.
 fn find_table_queries(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
     let is_blank = |index: &usize| matches!(tokens[*index].token, Token::Whitespace(_));
     let visible: Vec<usize> = (0..tokens.len()).filter(|index| !is_blank(index)).collect();
     let token = |nth: usize| visible.get(nth).map(|index| &tokens[*index].token);
     let mut indexes = Vec::new();
-    let mut may_begin = true;
-    // In these statements, the keyword can have no other meaning, except as a column label.
+    let (mut may_begin, mut has_with, mut previous) = (true, false, Keyword::NoKeyword);
     let first = token(query_start(&token)).map_or(Keyword::NoKeyword, keyword_of);
-    let has_only_queries = matches!(first, Keyword::INSERT | Keyword::WITH);
-    // In `CREATE TABLE` and `CREATE VIEW`, only the first `AS` can introduce the query.
-    let mut awaits_query = first == Keyword::CREATE;
+    // Whether the keyword can have no other meaning in the rest of the statement, except as a
+    // column label.
+    let mut has_only_queries = first == Keyword::DECLARE;
+    // In these statements, only the first `AS` can introduce the query.
+    let mut awaits_query = matches!(first, Keyword::CREATE | Keyword::PREPARE);
     for nth in query_start(&token)..visible.len() {
         let keyword = token(nth).map_or(Keyword::NoKeyword, keyword_of);
-        if may_begin && keyword == Keyword::TABLE && matches!(token(nth + 1), Some(Token::Word(_)))
-        {
+        if may_begin && keyword == Keyword::TABLE && token(nth + 1).is_some_and(is_name) {
             let end = end_of_name(nth + 1, &token);
             if !token(end).is_none_or(may_follow) {
                 return Err(visible[end]);
             }
             indexes.push(visible[nth]);
         }
+        has_with |= keyword == Keyword::WITH;
+        has_only_queries |= matches!(
+            (previous, keyword),
+            (Keyword::INSERT, Keyword::INTO)
+                | (Keyword::WITH, Keyword::RECURSIVE)
+                | (Keyword::BEGIN, Keyword::ATOMIC)
+        );
         may_begin = match keyword {
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => true,
             Keyword::ALL | Keyword::DISTINCT => may_begin,
             Keyword::AS => std::mem::take(&mut awaits_query),
-            Keyword::INTO | Keyword::TEMP | Keyword::TEMPORARY | Keyword::UNLOGGED => false,
+            Keyword::CREATE | Keyword::INTO => false,
+            Keyword::TEMP | Keyword::TEMPORARY | Keyword::UNLOGGED => false,
             _ if has_only_queries => token(nth) != Some(&Token::Period),
+            // A closing parenthesis can end the last query of `WITH`.
+            _ if token(nth) == Some(&Token::RParen) => has_with,
             _ => token(nth) == Some(&Token::LParen),
         };
+        previous = keyword;
     }
     Ok(indexes)
+}
+
+/// Returns whether `token` can begin a table name, as opposed to the clause after a column label.
+fn is_name(token: &Token) -> bool {
+    let is_clause = matches!(
+        keyword_of(token),
+        Keyword::INTO | Keyword::FROM | Keyword::WHERE | Keyword::GROUP | Keyword::HAVING
+    );
+    matches!(token, Token::Word(_)) && !is_clause && !may_follow(token)
 }
 
 /// Returns the index of the first token after a leading `EXPLAIN` and its options, or 0 if there is
