@@ -244,7 +244,7 @@ impl<'a> RingFunctions<'a> {
             ("pg_database_size", [database]) => self.database_size(database),
             // All databases are in one tablespace.
             ("pg_tablespace_size", [_]) => {
-                Ok(self.size_of_all(self.ring.catalog.databases.relations()))
+                Ok(self.size_of_databases(self.ring.catalog.databases.iter().map(|def| def.id)))
             }
             ("pico_instance_uuid", []) => Ok(instance_uuid(self.ring, self.instance)),
             ("pico_raft_leader_uuid", []) => Ok(instance_uuid(self.ring, self.ring_leader)),
@@ -411,15 +411,7 @@ impl<'a> RingFunctions<'a> {
             let message = format!("permission denied for database {}", def.name);
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
-        Ok(self.size_of_all(catalog.databases.objects(def.id).tables.iter()))
-    }
-
-    fn size_of_all<'t>(
-        &self,
-        tables: impl Iterator<Item = &'t basalt_types::schema::TableRef>,
-    ) -> Datum {
-        let bytes = tables.map(|table| self.stored_bytes(table));
-        Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
+        Ok(self.size_of_databases([def.id].into_iter()))
     }
 
     /// Returns the IP address and port at which this instance accepts clients. Each is NULL if it is unknown.

@@ -1,6 +1,6 @@
 //! The sizes of relations, in bytes.
 
-use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId};
 use basalt_types::Datum;
 use basalt_types::schema::TableRef;
 
@@ -10,6 +10,8 @@ use crate::pg_catalog::visible_indexes;
 /// The size of an empty index in PostgreSQL, which monitoring queries divide by. It is also the whole
 /// size of a primary key's index, whose entries are the table's rows.
 const EMPTY_INDEX_BYTES: u64 = 8_192;
+/// The size of a database without tables. It is never 0 in PostgreSQL, so queries divide by it too.
+const EMPTY_DATABASE_BYTES: u64 = 8_192;
 
 impl RingFunctions<'_> {
     /// Evaluates a size function of a relation. Returns `None` for any other function.
@@ -39,13 +41,26 @@ impl RingFunctions<'_> {
         Some(Ok(Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))))
     }
 
+    /// Returns the total size of `databases`, which includes the `pg_total_relation_size` of each of
+    /// their tables.
+    pub(super) fn size_of_databases(&self, databases: impl Iterator<Item = DatabaseId>) -> Datum {
+        let mut bytes = 0;
+        for database in databases {
+            bytes += EMPTY_DATABASE_BYTES;
+            for table in self.ring.catalog.databases.objects(database).tables.iter() {
+                bytes += self.stored_bytes(table) + empty_indexes_bytes(table);
+            }
+        }
+        Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))
+    }
+
     /// Returns the size of the table or index `oid` itself, and that of its indexes.
     fn own_and_index_bytes(&self, oid: u32) -> (u64, u64) {
         let tables = &self.ring.catalog.tables;
         if let Some(table) = tables.get(TableId(oid)) {
             let indexes =
                 table.indexes.iter().map(|index| self.bytes_of_index(table, index.id)).sum();
-            let empty = visible_indexes(table).len() as u64 * empty_index_bytes(table);
+            let empty = empty_indexes_bytes(table);
             return (self.stored_bytes(table).saturating_sub(indexes), indexes + empty);
         }
         let is_visible =
@@ -65,6 +80,10 @@ impl RingFunctions<'_> {
     pub(super) fn stored_bytes(&self, table: &TableRef) -> u64 {
         table.index_tables().chain([table]).map(|stored| (self.table_bytes)(stored.id)).sum()
     }
+}
+
+fn empty_indexes_bytes(table: &TableRef) -> u64 {
+    visible_indexes(table).len() as u64 * empty_index_bytes(table)
 }
 
 fn empty_index_bytes(table: &TableRef) -> u64 {
