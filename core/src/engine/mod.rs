@@ -744,7 +744,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
                 return user_code.execute(instance, call, rows).await;
             }
             Step::TakeSnapshot => {
-                boxed(|| crate::txn::snapshots::pending_snapshot::take(instance, call)).await
+                boxed(|| crate::follower::first_snapshot::take(instance, call)).await
             }
             Step::AdmitSender => {
                 boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt))

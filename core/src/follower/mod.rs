@@ -16,12 +16,13 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`routing`], [`explain`], [`selection`](self::state::selection), [`follower_client`](crate::txn::reads::follower_client) |
+//! | the session's instance | [`routing`], [`first_snapshot`], [`explain`], [`selection`](self::state::selection), [`follower_client`](crate::txn::reads::follower_client) |
 //! | the follower | [`follower_read_index`](crate::txn::reads::follower_read_index), [`on_follower`](crate::query::local::on_follower), `dispatch::follower` |
 //!
 //! `docs/cluster/follower-reads.md` describes the guarantees.
 
 pub mod explain;
+pub mod first_snapshot;
 pub(crate) mod message;
 pub mod routing;
 pub mod state;

@@ -6,6 +6,7 @@
 //! | a query outside a transaction, or in a `READ ONLY` one at READ COMMITTED | its own |
 //! | in a serializable `READ ONLY` transaction, if one replica set has all data | exclusive |
 //! | in a serializable `READ ONLY` transaction otherwise | copied from a global snapshot |
+//! | after a first query that reads no table | see [`first_snapshot`](super::first_snapshot) |
 //!
 //! A statement that a follower fails to serve moves on to the next one, and finally to the leader.
 //! The exception is a transaction with an exclusive snapshot, which then fails with `40001`.
@@ -146,7 +147,7 @@ pub fn follower_policy(
 
 /// Returns the kind of snapshot that the next query of a `READ ONLY` transaction can read on
 /// followers, or `None` if the transaction depends on its state on the leaders.
-fn snapshot_kind(
+pub(super) fn snapshot_kind(
     replicas: &Replicas,
     transaction: &Transaction,
     is_read_committed: bool,
@@ -277,8 +278,18 @@ impl<'a> FollowerRouter<'a> {
         statement: Statement<'a>,
     ) -> Option<FollowerRouter<'a>> {
         let policy = follower_policy(&instance.borrow().replicas, call.context, call.prepared)?;
+        Some(FollowerRouter::with_policy(instance, call, statement, policy))
+    }
+
+    /// Like [`FollowerRouter::new`], with a given `policy`.
+    pub(super) fn with_policy(
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        statement: Statement<'a>,
+        policy: FollowerPolicy,
+    ) -> FollowerRouter<'a> {
         call.context.reads.policy.set(Some(policy));
-        Some(FollowerRouter { instance, call, statement, policy, is_retry: false })
+        FollowerRouter { instance, call, statement, policy, is_retry: false }
     }
 
     /// Runs the statement on a follower of the replica set in `route`, and sends its result to

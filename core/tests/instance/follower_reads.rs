@@ -330,6 +330,48 @@ fn read_only_transaction_keeps_its_snapshot_on_one_follower() {
 }
 
 #[test]
+fn first_query_without_a_table_fixes_the_snapshot() {
+    for (staleness, with_function) in [("0", "n60"), ("'1s'", "0A000"), ("-1", "0A000")] {
+        for (reader, writer) in [("a:", "c:"), ("c:", "b:")] {
+            let (mut world, [a, b, c]) = one_set();
+            let script = format!(
+                "R: set read_preference = replica; set max_staleness = {staleness} => SET
+                 W: create function g(a int) returns int language plpgsql as 'begin loop return a; end loop; end' => CREATE
+                 R: begin read only => BEGIN
+                 R: select 'n', count(*) > 0 from pg_class => nt
+                 W: update t set v = v + 100 => UPDATE 3
+                 R: select 'n', 1 => n1
+                 R: {SUM} => n60
+                 R: select 'n', sum(g(v)) from t => {with_function}
+                 R: rollback => ROLLBACK
+                 R: begin isolation level repeatable read read only => BEGIN
+                 R: select 'n', g(1) => n1
+                 W: update t set v = v + 100 => UPDATE 3
+                 R: {SUM} => n360
+                 R: commit => COMMIT"
+            );
+            let script = script.replace("R:", reader).replace("W:", writer);
+            run_script(&mut world, [a.at, b.at, c.at], &script);
+            let served: u64 = [a, b].map(|on| metrics(&world, on.at).follower_reads).iter().sum();
+            assert!(served >= 2, "followers have served {served} queries");
+            assert_released(&mut world);
+        }
+    }
+}
+
+#[test]
+fn first_query_without_a_table_needs_no_leader_for_unbounded_reads() {
+    let (mut world, [reader, other, leader]) = one_set();
+    reader.expect(&mut world, &format!("set max_staleness = -1; {SUM}"), "SELECT 1");
+    world.run(Duration::from_millis(500));
+    world.kill(other.at);
+    world.kill(leader.at);
+    world.run(Duration::from_secs(2));
+    reader.expect(&mut world, "begin read only; select 'n', 1", "n1");
+    reader.expect(&mut world, &format!("{SUM}; commit"), "n60");
+}
+
+#[test]
 fn transaction_survives_a_failover_but_not_the_loss_of_its_follower() {
     let (mut world, [reader, other, leader]) = one_set();
     reader.expect(&mut world, &format!("begin read only; {SUM}"), "n60");
@@ -533,6 +575,14 @@ fn queries_over_several_replica_sets_run_on_followers() {
     reader.expect(world, &format!("{TOTAL}; commit"), "n5100");
     assert_eq!(reads_by_set(world), before.map(|reads| reads + 2));
     assert_released(world);
+
+    // The first query takes the snapshot even if it reads no table.
+    let before = reads_by_set(world);
+    reader.expect(world, "begin read only; select 'n', 1", "n1");
+    writer.expect(world, "update account set balance = balance + 1", "UPDATE 50");
+    reader.expect(world, &format!("{TOTAL}; commit"), "n5100");
+    assert_eq!(reads_by_set(world), before.map(|reads| reads + 1));
+    writer.expect(world, "update account set balance = balance - 1", "UPDATE 50");
 
     // A serializable transaction reads copies of a global snapshot, and the leader if one is lost.
     let before = reads_by_set(world);

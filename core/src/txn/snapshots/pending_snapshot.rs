@@ -11,8 +11,7 @@
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::{ColumnsRead, Plan};
-use basalt_session::follower_reads::ReadPreference;
-use basalt_session::{Call, SessionContext, Transaction};
+use basalt_session::{Call, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
@@ -34,7 +33,7 @@ enum Method {
     /// A request to the leader of the only replica set that has rows of the database.
     OneLeader(GroupId),
     Shared(SnapshotKind),
-    /// A strict global snapshot that belongs to the transaction.
+    /// A global snapshot that belongs to the transaction. Followers copy it if its policy allows.
     Own,
 }
 
@@ -56,7 +55,7 @@ fn is_first_query(call: &Call<'_>, transaction: &Transaction) -> bool {
         && !transaction.is_read_committed()
         && !transaction.has_read()
         && shared_snapshot::kind_for(context).is_some()
-        && !may_use_followers(context)
+        && transaction.followers.borrow().exclusive.is_none()
         && (reads_ring_only(prepared) || prepared.procedural.is_some())
         && prepared.access.relations.writes.is_empty()
         && !prepared.access.locks_any_rows()
@@ -64,22 +63,14 @@ fn is_first_query(call: &Call<'_>, transaction: &Transaction) -> bool {
         && !(transaction.has_written() || transaction.has_locked())
 }
 
-/// Returns whether followers may serve the transaction of `context`, which needs no leader then.
-fn may_use_followers(context: &SessionContext) -> bool {
-    let settings = context.settings.borrow();
-    settings.read_only() && settings.read_preference() != ReadPreference::Leader
-}
-
-/// Takes the snapshot that the statement of `call` [needs](is_needed), if any.
+/// Takes the snapshot that the statement of `call` [needs](is_needed) on the leaders.
 ///
 /// # Errors
 /// `57P03` if a required replica set has no leader. For an export, `0A000` if the transaction is at
 /// READ COMMITTED, has written or locked rows, or has its snapshot only on a follower, and `40001`
 /// if rows that it has read have changed since.
 pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
-    let Some(transaction) = call.context.transaction.as_deref().filter(|_| is_needed(call)) else {
-        return Ok(());
-    };
+    let transaction = call.context.transaction.as_deref().expect("it needs a snapshot");
     let (effects, has_read) = (&call.prepared.access.effects, transaction.has_read());
     if effects.exports_snapshot {
         check_export(transaction)?;
@@ -100,7 +91,10 @@ pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
                     transaction.leave_shared_snapshot();
                 }
                 let optional = instance.borrow().replicas.bucket_map.groups().clone();
-                let request = SnapshotRequest { optional, ..SnapshotRequest::default() };
+                // With one replica set, a snapshot by stamp is strict too, and delays no writer.
+                let is_by_stamp = optional.len() == 1 && uses_followers(transaction);
+                let kind = if is_by_stamp { SnapshotKind::ByStamp } else { SnapshotKind::Strict };
+                let request = SnapshotRequest { kind, tables: Vec::new(), optional };
                 global_snapshot::take(instance, transaction, request, call.interrupt).await
             }
         };
@@ -135,11 +129,19 @@ fn choose_method(
         let owner = sole_owner.filter(|_| !transaction.needs_global_snapshot());
         return owner.map_or(Method::Own, Method::OneLeader);
     }
+    if uses_followers(transaction) {
+        return Method::Own;
+    }
     // Table locks can have involved other leaders.
     match sole_owner.filter(|owner| transaction.involves_only(*owner)) {
         Some(owner) => Method::OneLeader(owner),
         None => kind.map_or(Method::Own, Method::Shared),
     }
+}
+
+/// Returns whether followers may serve the running statement of `transaction`.
+fn uses_followers(transaction: &Transaction) -> bool {
+    transaction.followers.borrow().policy().is_some()
 }
 
 /// Fails with SQLSTATE 0A000 if `transaction` cannot export a snapshot.
