@@ -9,5 +9,5 @@
 
 pub mod collect;
 pub mod refresh;
-mod sample;
+pub mod sample;
 pub mod state;

@@ -35,18 +35,16 @@ const READ_AHEAD_BLOCKS: usize = 16;
 /// The number of key prefixes of one table that have statistics.
 const PREFIXES_MAX: usize = 16;
 
-/// The state of a sampling scan.
+/// The sample of a table so far.
 struct Sampler {
     table: TableRef,
     layout: Arc<RowLayout>,
-    /// Only the buckets whose ID is a multiple of this number are read.
+    /// The stride of the [scan](scan_buckets).
     stride: u64,
     /// The highest hash of a sampled key.
     threshold: u64,
     /// The intended limit for the number of sampled values.
     values_max: u64,
-    /// The bucket and key after which the scan continues. No key is empty.
-    position: (BucketId, Vec<u8>),
     scanned_rows: u64,
     sampled_rows: u64,
     columns: Vec<ColumnSample>,
@@ -55,6 +53,17 @@ struct Sampler {
     /// The hashes of the sampled values of each key prefix.
     prefixes: BTreeMap<Vec<ColumnIndex>, Vec<u64>>,
 }
+
+/// The state of a scan of some buckets.
+struct BucketScan<'a> {
+    table: &'a TableRef,
+    stride: u64,
+    /// The bucket and key after which the scan continues. No key is empty.
+    position: (BucketId, Vec<u8>),
+}
+
+/// A function that examines a key and its newest version, and returns the cost of that in rows.
+pub type RowVisitor<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> usize + 'a;
 
 /// The reason that a slice of the scan has ended.
 enum Pause {
@@ -91,28 +100,89 @@ pub async fn sample_table(
         }
         (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
     };
-    let mut pins = Pins::default();
-    loop {
-        wait::next_turn(instance).await;
-        let before = sampler.position.clone();
-        let pause = sampler.advance(instance.borrow().replicas.shard.as_ref()?)?;
-        // The next row can need a block of every file at once. With a small cache, the loads would
-        // evict each other unless all are kept until the scan has moved on.
-        if sampler.position != before {
-            pins = Pins::default();
-        }
-        match pause {
-            Pause::SliceSpent => {}
-            Pause::Disk(reads) => pins.absorb(crate::cold::read::load(instance, reads).await.ok()?),
-            Pause::Done => break,
-        }
-    }
-    let Sampler { table, stride, scanned_rows, mut columns, terms, prefixes, .. } = sampler;
+    let (table, stride) = (sampler.table.clone(), sampler.stride);
+    scan_buckets(instance, &table, stride, &mut |key, row| sampler.add(key, row)).await?;
+    let Sampler { scanned_rows, mut columns, terms, prefixes, .. } = sampler;
     for (column, counter) in columns.iter_mut().zip(terms) {
         column.terms = counter.finish();
     }
     let (rows, prefixes) = (scanned_rows * stride, prefixes.into_values().collect());
     Some(TableSample { version: table.version, buckets, rows, scanned_rows, columns, prefixes })
+}
+
+/// Passes each key of `table` to `visit`, in the local buckets whose ID is a multiple of `stride`.
+/// Returns `None` if the replica has another version of the table, or if a disk read fails.
+pub async fn scan_buckets(
+    instance: &InstanceHandle,
+    table: &TableRef,
+    stride: u64,
+    visit: &mut RowVisitor<'_>,
+) -> Option<()> {
+    let mut scan = BucketScan { table, stride, position: (BucketId(0), Vec::new()) };
+    let mut pins = Pins::default();
+    loop {
+        wait::next_turn(instance).await;
+        let before = scan.position.clone();
+        let pause = scan.advance(instance.borrow().replicas.shard.as_ref()?, visit)?;
+        // The next row can need a block of every file at once. With a small cache, the loads would
+        // evict each other unless all are kept until the scan has moved on.
+        if scan.position != before {
+            pins = Pins::default();
+        }
+        match pause {
+            Pause::SliceSpent => {}
+            Pause::Disk(reads) => pins.absorb(crate::cold::read::load(instance, reads).await.ok()?),
+            Pause::Done => return Some(()),
+        }
+    }
+}
+
+impl BucketScan<'_> {
+    /// Scans for one time slice. Returns `None` if the table has been altered or dropped.
+    fn advance(&mut self, shard: &ShardReplica, visit: &mut RowVisitor<'_>) -> Option<Pause> {
+        let (store, id, stride) = (&shard.store, self.table.id, self.stride);
+        store.table(id).filter(|table| table.version == self.table.version)?;
+        let cold = store.cold_reader(id, Timestamp::MAX, Access::Background).transpose().ok()?;
+        let is_read =
+            |bucket: &BucketId| u64::from(bucket.0) % stride == 0 && shard.ledger.owns(*bucket);
+        let (first, after) = self.position.clone();
+        let mut budget = SLICE_ROWS;
+        // Returns whether any budget is left.
+        let mut add = |bucket: BucketId, key: &[u8], row: Option<&[u8]>| {
+            self.position.0 = bucket;
+            key.clone_into(&mut self.position.1);
+            budget = budget.saturating_sub(visit(key, row));
+            budget > 0
+        };
+        for bucket in store.buckets_from(id, first).filter(is_read) {
+            let after = if bucket == first { &after[..] } else { &[] };
+            let range = (Bound::Excluded(after), Bound::Unbounded);
+            if let Some(cold) = cold {
+                let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
+                for entry in cold.scan(bucket, range, plan) {
+                    let entry = match entry {
+                        Ok(entry) => entry,
+                        Err(reads) => {
+                            if self.position.0 != bucket {
+                                self.position = (bucket, Vec::new());
+                            }
+                            return Some(Pause::Disk(reads));
+                        }
+                    };
+                    if !add(bucket, entry.key.as_slice(), entry.seen.row.as_deref()) {
+                        return Some(Pause::SliceSpent);
+                    }
+                }
+                continue;
+            }
+            for (key, seen) in store.scan(id, bucket, range, Timestamp::MAX) {
+                if !add(bucket, key.to_key().as_slice(), seen.row) {
+                    return Some(Pause::SliceSpent);
+                }
+            }
+        }
+        Some(Pause::Done)
+    }
 }
 
 /// Returns the leading parts with several columns of the keys of `table`.
@@ -138,7 +208,6 @@ impl Sampler {
             stride,
             values_max,
             threshold: (u64::MAX / (total_keys / stride).max(1)).saturating_mul(wanted + 1),
-            position: (BucketId(0), Vec::new()),
             scanned_rows: 0,
             sampled_rows: 0,
             columns: table.columns.iter().map(|_| ColumnSample::default()).collect(),
@@ -148,58 +217,8 @@ impl Sampler {
         }
     }
 
-    /// Scans for one time slice. Returns `None` if the table has been altered or dropped.
-    fn advance(&mut self, shard: &ShardReplica) -> Option<Pause> {
-        let (store, id, stride) = (&shard.store, self.table.id, self.stride);
-        store.table(id).filter(|table| table.version == self.table.version)?;
-        let cold = store.cold_reader(id, Timestamp::MAX, Access::Background).transpose().ok()?;
-        let is_read =
-            |bucket: &BucketId| u64::from(bucket.0) % stride == 0 && shard.ledger.owns(*bucket);
-        let (first, after) = self.position.clone();
-        let mut budget = SLICE_ROWS;
-        for bucket in store.buckets_from(id, first).filter(is_read) {
-            let after = if bucket == first { &after[..] } else { &[] };
-            let range = (Bound::Excluded(after), Bound::Unbounded);
-            if bucket != first {
-                self.position = (bucket, Vec::new());
-            }
-            if let Some(cold) = cold {
-                let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
-                for entry in cold.scan(bucket, range, plan) {
-                    let entry = match entry {
-                        Ok(entry) => entry,
-                        Err(reads) => return Some(Pause::Disk(reads)),
-                    };
-                    if !self.add(
-                        bucket,
-                        entry.key.as_slice(),
-                        entry.seen.row.as_deref(),
-                        &mut budget,
-                    ) {
-                        return Some(Pause::SliceSpent);
-                    }
-                }
-                continue;
-            }
-            for (key, seen) in store.scan(id, bucket, range, Timestamp::MAX) {
-                if !self.add(bucket, key.to_key().as_slice(), seen.row, &mut budget) {
-                    return Some(Pause::SliceSpent);
-                }
-            }
-        }
-        Some(Pause::Done)
-    }
-
-    /// Examines a key whose newest version is `row`. Returns whether any `budget` is left.
-    fn add(
-        &mut self,
-        bucket: BucketId,
-        key: &[u8],
-        row: Option<&[u8]>,
-        budget: &mut usize,
-    ) -> bool {
-        self.position.0 = bucket;
-        key.clone_into(&mut self.position.1);
+    /// Examines a key whose newest version is `row`, and returns the cost of that in rows.
+    fn add(&mut self, key: &[u8], row: Option<&[u8]>) -> usize {
         self.scanned_rows += u64::from(row.is_some());
         let mut cost = 1;
         // The table can grow during the scan.
@@ -224,7 +243,6 @@ impl Sampler {
                 sample.add(column.ty, value);
             }
         }
-        *budget = budget.saturating_sub(cost);
-        *budget > 0
+        cost
     }
 }

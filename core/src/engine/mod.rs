@@ -691,7 +691,8 @@ async fn execute_any_size(
     call: &Call<'_>,
     rows: &mut dyn RowSink,
 ) -> Outcome {
-    let is_expected = oversized::is_expected(&instance.borrow(), call);
+    let is_expected =
+        call.prepared.may_be_oversized() && boxed(|| oversized::is_expected(instance, call)).await;
     let plan = if is_expected { boxed(|| oversized::plan(instance, call)).await } else { None };
     let plan = match plan {
         Some(plan) => plan,

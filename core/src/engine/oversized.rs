@@ -2,8 +2,9 @@
 //!
 //! Such a statement runs in its [procedural form](Prepared::is_oversized). That keeps the rows of
 //! its source in a temporary file, and the transaction [spills](crate::cold::spill) the writes of
-//! its batches. The form is slower, so it is chosen in advance only for a statement over a whole
-//! table that is too large. Any other statement first fails with 53200, and then runs again.
+//! its batches. The form is slower and conflicts more, so a statement takes it only if the size of its
+//! table or a [sample](write_size) of its rows shows the need. A statement whose size they do not
+//! reveal fails with 53200 once it reaches the limit, and then runs again.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use basalt_types::lock_tag::TableLockMode;
 
 use crate::memory::has_size_hint;
 use crate::query::planning::plan_oversized;
+use crate::query::write_size;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit;
 
@@ -28,14 +30,14 @@ pub fn is_due_after(call: &Call<'_>, error: &SqlError) -> bool {
         && call.prepared.may_be_oversized()
 }
 
-/// Returns whether the statement of `call` should take its procedural form from the start.
-pub fn is_expected(state: &State, call: &Call<'_>) -> bool {
-    if !call.prepared.may_be_oversized() {
-        return false;
-    }
-    let limit = state.env.config.limits.statement_memory as u64;
-    known_bytes(state, call.prepared).is_some_and(|bytes| bytes > limit)
+/// Returns whether the statement of `call`, which [may be oversized](Prepared::may_be_oversized),
+/// should take its procedural form from the start.
+pub async fn is_expected(instance: &InstanceHandle, call: &Call<'_>) -> bool {
+    let limit = instance.borrow().env.config.limits.statement_memory as u64;
+    let known = known_bytes(&instance.borrow(), call.prepared);
+    known.is_some_and(|bytes| bytes > limit)
         || !is_read_committed(call) && basalt_runtime::buggify!("statement: written in batches")
+        || write_size::exceeds_memory(instance, call.prepared, call.params, call.context).await
 }
 
 /// Returns the memory that the changes of `prepared` take, if it makes one for each row of a table.

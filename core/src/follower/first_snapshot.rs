@@ -38,7 +38,13 @@ pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
         }
         let followers = {
             let state = &*instance.borrow();
-            state.followers.preferred_followers(&state.env, &state.replicas, &state.rpc, group, policy)
+            state.followers.preferred_followers(
+                &state.env,
+                &state.replicas,
+                &state.rpc,
+                group,
+                policy,
+            )
         };
         if followers.is_empty() {
             return pending_snapshot::take(instance, call).await;
@@ -76,7 +82,8 @@ async fn open_exclusive(
     group: GroupId,
 ) -> SqlResult<bool> {
     let prepared = instance.borrow_mut().prepare(call.context, "SELECT 1", &[])?;
-    let (call, side_effects) = (Call { prepared: &prepared, params: &[], ..*call }, SideEffects::default());
+    let (call, side_effects) =
+        (Call { prepared: &prepared, params: &[], ..*call }, SideEffects::default());
     let statement = statement_of(&call, &side_effects);
     let mut router = FollowerRouter::with_policy(instance, &call, statement, policy);
     // The second offer also reaches the replicas that are not preferred, if no leader is needed.

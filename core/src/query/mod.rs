@@ -28,3 +28,4 @@ pub mod route;
 pub mod sequences;
 pub mod state;
 pub mod statement;
+pub mod write_size;

@@ -2,10 +2,12 @@
 //! replace.
 
 use basalt_core::Limits;
+use basalt_runtime::probe;
 
 use super::cold_faults::cold_paths;
 use super::cold_tables::OTHER;
 use super::golden::Session;
+use super::world::{change_limits, replica_sets};
 use super::*;
 
 const MEMORY: u64 = 8 << 20;
@@ -324,6 +326,76 @@ fn single_statements_change_most_of_the_memory() {
     session.expect("commit", "COMMIT");
     check_clean(&mut session.world);
     session.expect(TOTALS, "2401 | 0\n");
+}
+
+/// Returns `count` replica sets with the empty table `t`, which has `options`, and the sequence `s`.
+/// The changes of 2,400 rows of 2,000 bytes take over twice the memory of a statement.
+fn sets_with_small_statements(count: usize, placement: &str, options: &str) -> World {
+    let (mut world, conn) = (replica_sets(count), ConnId(1));
+    change_limits(&mut world, |limits| {
+        (limits.statement_memory, limits.spill_from) = (2 << 20, 3 << 19);
+        limits.cold = ColdLimits::for_memory(MEMORY);
+    });
+    let placement = format!("alter system set default_placement = {placement}");
+    let create = format!("create table t (id int primary key, v int, note text) {options}");
+    let statements = ["drop table account", &placement, &create, "create sequence s"];
+    world.expect(0, conn, &statements.map(|sql| (sql, "")));
+    world.run(Duration::from_secs(2));
+    probe::begin_run(vec![], None);
+    world
+}
+
+fn marks(name: &str) -> u64 {
+    probe::marks_reached().get(name).copied().unwrap_or(0)
+}
+
+const OUTGROWN: &str = "statement: a write outgrows its memory";
+const BATCHED: &str = "statement: runs as a query and batches of writes";
+const NUMBERS: &str = "select min(v) || ' ' || max(v) || ' ' || count(distinct v) from t";
+const LOAD: &str =
+    "insert into t select g, nextval('s'), repeat('x', 2000) from generate_series(1, 2400) g";
+
+#[test]
+fn write_of_twice_the_limit_reads_its_source_once() {
+    for (count, at, placement, options) in [
+        (1, 0, "sharded", ""),
+        (1, 0, "sharded", "using vinyl"),
+        (3, 0, "sharded", ""),
+        (2, 0, "home", ""),
+        (2, 1, "home", ""),
+    ] {
+        let mut world = sets_with_small_statements(count, placement, options);
+        let update = "update t set v = nextval('s') where id % 10 <> 0 and note like '%x'";
+        let grow = "update t set v = nextval('s'), note = repeat(note, 4) where id % 4 = 0";
+        let statements = [
+            (LOAD, "INSERT 0 2400"),
+            (NUMBERS, "1 2400 2400"),
+            (update, "UPDATE 2160"),
+            (NUMBERS, "10 4560 2400"),
+            (grow, "UPDATE 600"),
+            (NUMBERS, "10 5160 2400"),
+        ];
+        for (sql, expected) in statements {
+            world.query(at, ConnId(1), sql);
+            let deadline = world.now + 60_000 * MS;
+            while !world.is_ready(at, ConnId(1)) && world.now < deadline {
+                world.run(Duration::from_millis(100));
+            }
+            let response = world.response(at, ConnId(1));
+            assert!(world.received(at, ConnId(1), expected), "{count} {placement} {sql}: {response:?}");
+        }
+        assert_eq!((marks(BATCHED), marks(OUTGROWN)), (3, 0), "{count} {placement} {options}");
+        world.expect(at, ConnId(1), &[("update t set v = 0 where id % 50 = 0", "UPDATE 48")]);
+        assert_eq!(marks(BATCHED), 3, "a small write was divided");
+    }
+}
+
+#[test]
+fn write_of_an_unforeseen_size_skips_no_sequence_values() {
+    let mut world = sets_with_small_statements(1, "sharded", "");
+    let join = format!("{LOAD} join generate_series(1, 2400) h on g = h");
+    world.expect(0, ConnId(1), &[(&join, "INSERT 0 2400"), (NUMBERS, "1 2400 2400")]);
+    assert_eq!((marks(BATCHED), marks(OUTGROWN)), (1, 1));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{RowSink, Spool};
 use basalt_plan::Prepared;
@@ -34,6 +34,7 @@ use crate::query::planning::{Specialization, specialize};
 use crate::query::statement::Statement;
 use crate::query::statement::receipt_source::ReceiptSource;
 use crate::query::statement::side_effects::SideEffects;
+use crate::query::write_size;
 use crate::rpc::row_codec::ResultWriter;
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
@@ -244,6 +245,10 @@ impl GuestStatement {
         let sink = &mut outbox.sink();
         let running = pin!(async {
             match self.follower {
+                // The session's instance may have had no rows to predict this from.
+                None if is_oversized(instance, statement).await => {
+                    Some((Err(SqlError::new(SqlState::OutOfMemory, "out of memory")), None))
+                }
                 None => local::run(instance, statement, interrupt, sink).await,
                 Some(snapshot) => {
                     let running = on_follower::run(instance, statement, snapshot, interrupt, sink);
@@ -370,4 +375,12 @@ fn try_execute(
         return Poll::Ready(result);
     }
     local::try_run(state, statement, sink)
+}
+
+/// Returns whether `statement` is expected to fail for lack of memory. It is then refused before it
+/// reads its source, and its session runs it in batches.
+async fn is_oversized(instance: &InstanceHandle, statement: Statement<'_>) -> bool {
+    let Statement { prepared, params, context, .. } = statement;
+    prepared.may_be_oversized()
+        && boxed(|| write_size::exceeds_memory(instance, prepared, params, context)).await
 }

@@ -579,6 +579,14 @@ impl State {
                 attempt.statement.side_effects.give_back_values(self);
                 advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
+            // The statement runs again in batches, and must get the same sequence values.
+            Poll::Ready(Err(error))
+                if error.state == SqlState::OutOfMemory
+                    && attempt.statement.prepared.may_be_oversized() =>
+            {
+                basalt_runtime::sometimes!("statement: a write outgrows its memory");
+                attempt.statement.side_effects.give_back_values(self);
+            }
             // A statement removes the entries of global indexes without reading them, so no read
             // has found out whether their buckets are local.
             Poll::Ready(Ok(outcome))
