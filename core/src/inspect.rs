@@ -207,8 +207,10 @@ impl State {
         Some(reason.to_owned())
     }
 
-    fn with_view(&self, render: impl FnOnce(&ClusterView<'_>) -> String) -> String {
-        let Some(ring) = &self.replicas.ring else { return String::new() };
+    /// Applies `render` to this instance's view of the cluster. Returns the default value if the
+    /// instance has not joined one.
+    pub fn with_view<T: Default>(&self, render: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        let Some(ring) = &self.replicas.ring else { return T::default() };
         let mut instances = BTreeMap::new();
         let ring_facts = local_group_facts(&ring.group, ring.state.catalog.schema_version);
         let mut groups: BTreeMap<_, _> = [(GroupId::RING, ring_facts)].into();

@@ -13,7 +13,7 @@ use basalt_plan::Prepared;
 use basalt_session::Transaction;
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
-use basalt_shard::transactions::read_conflict;
+use basalt_shard::transactions::not_repeatable;
 use basalt_types::Datum;
 
 use crate::frames::SnapshotScope;
@@ -88,7 +88,7 @@ impl<'h> RoutineContext<'h> {
             };
             if transaction.lasting_calls.get() != lasting_calls {
                 return Err(self.doom(if error.is_statement_outdated() {
-                    read_conflict()
+                    not_repeatable(error)
                 } else {
                     error
                 }));

@@ -39,6 +39,9 @@ const RELEASES_PER_TURN: usize = 10_000;
 /// the whole group instead.
 const CANDIDATES_MAX: usize = 1_000;
 
+/// The number of blocking transactions that the detail of a deadlock lists.
+const BLOCKERS_NAMED_MAX: usize = 16;
+
 /// The number of partitions of the lock table.
 const PARTITIONS: usize = 256;
 /// The number of locks for which a transaction's first lock reserves space.
@@ -96,12 +99,12 @@ impl Locker {
 }
 
 /// The outcome of a lock wait.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LockWaitOutcome {
     /// The holders that the request waited for are gone. It may have to wait again.
     Granted,
-    /// The waiter was chosen as a deadlock victim.
-    Deadlock,
+    /// The waiter was chosen as a deadlock victim while it waited for these transactions.
+    Deadlock(Vec<TransactionId>),
 }
 
 /// One grant of a lock. An upgrade is a grant of its own, so that it can be rolled back alone.
@@ -553,7 +556,9 @@ impl RowLocks {
         self.stop_waiting(id);
         if self.would_deadlock(&request, id) {
             basalt_runtime::sometimes!("transaction: a deadlock");
-            return Err(deadlock());
+            let lock = self.rows.get(&request.key);
+            let blockers: Vec<_> = lock.iter().flat_map(|lock| lock.blockers(Some(id), mode)).collect();
+            return Err(deadlock(id, &blockers));
         }
         let (completion, resolver) = spawner.completion();
         match self.rows.get_mut(&request.key).filter(|lock| !lock.is_available(Some(id), mode)) {
@@ -616,6 +621,8 @@ impl RowLocks {
     /// Fails the wait of `transaction` with a deadlock, if it is still the wait with the given
     /// `number`.
     pub fn abort_waiter(&mut self, transaction: TransactionId, number: u64) {
+        let wait = self.waits_with_rows().find(|(_, wait)| wait.transaction == transaction);
+        let blockers = wait.map_or(Vec::new(), |(_, wait)| wait.blockers);
         let Some((_, request)) = self.wanted_locks.get(&transaction) else { return };
         let Some(lock) = self.rows.get_mut(&request.key) else { return };
         let is_target =
@@ -623,8 +630,13 @@ impl RowLocks {
         let at = lock.waiting.iter().position(is_target);
         if let Some(waiting) = at.and_then(|at| lock.waiting.remove(at)) {
             self.wanted_locks.remove(&transaction);
-            waiting.resolver.resolve(LockWaitOutcome::Deadlock);
+            waiting.resolver.resolve(LockWaitOutcome::Deadlock(blockers));
         }
+    }
+
+    /// Returns the sequence number of the latest wait.
+    pub fn latest_wait(&self) -> u64 {
+        self.waits
     }
 
     /// Returns whether any transaction is waiting for a lock.
@@ -810,12 +822,17 @@ impl RowLocks {
     }
 }
 
-/// Returns the "deadlock detected" error, SQLSTATE `40P01`.
-pub fn deadlock() -> SqlError {
+/// Returns the "deadlock detected" error, SQLSTATE `40P01`, for the `victim` that waits for
+/// `blockers`.
+pub fn deadlock(victim: TransactionId, blockers: &[TransactionId]) -> SqlError {
+    let name = |id: &TransactionId| format!("{}/{}", id.instance, id.number);
+    let blockers: Vec<String> = blockers.iter().take(BLOCKERS_NAMED_MAX).map(name).collect();
     SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
-        .with_detail(
-            "This transaction requested a lock held by a transaction that is waiting for it.",
-        )
+        .with_detail(format!(
+            "Transaction {} waits for transaction {}, which directly or indirectly waits for it.",
+            name(&victim),
+            blockers.join(" or ")
+        ))
         .with_hint("Retry the transaction.")
 }
 

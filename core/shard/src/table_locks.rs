@@ -169,7 +169,7 @@ impl TableLocks {
         });
         if wait.is_victim {
             basalt_runtime::sometimes!("transaction: a deadlock on a table lock");
-            return Err(deadlock());
+            return Err(deadlock(request.transaction, &wait.blockers));
         }
         (wait.blockers, wait.renewed) = (blockers, now.mono);
         self.waits.insert(request.transaction, wait);
@@ -187,6 +187,11 @@ impl TableLocks {
 
     pub fn has_waiters(&self) -> bool {
         !self.waits.is_empty()
+    }
+
+    /// Returns the transactions that are waiting.
+    pub fn waiters(&self) -> impl Iterator<Item = TransactionId> {
+        self.waits.keys().copied()
     }
 
     /// Returns the transactions for which others are waiting.

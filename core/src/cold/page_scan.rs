@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use basalt_base::{BucketId, SqlResult, TableId, Timestamp};
-use basalt_shard::transactions::read_conflict;
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdWait, ScanPlan};
@@ -86,7 +86,7 @@ impl PageScan {
                 self.add(RowWrite { table, bucket, key, row })
             }));
         };
-        let reader = reader.map_err(|_| read_conflict())?;
+        let reader = reader.map_err(|_| transaction_lost())?;
         let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
         Ok(reader.scan(bucket, range, plan).all(|entry| match entry {
             Ok(entry) => {

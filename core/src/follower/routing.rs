@@ -21,7 +21,7 @@ use basalt_session::follower_reads::{
     FollowerPolicy, FollowerSnapshot, ReadPreference, SnapshotKind, Staleness,
 };
 use basalt_session::{Call, SessionContext, Transaction};
-use basalt_shard::transactions::{read_conflict, transaction_lost};
+use basalt_shard::transactions::{rows_moved, transaction_lost};
 
 use super::message::QuerySnapshot;
 use super::state::FollowerState;
@@ -386,7 +386,7 @@ impl<'a> FollowerRouter<'a> {
             return Err(follower_lost());
         };
         match result {
-            Err(error) if error.is_bucket_not_owned() => Err(read_conflict()),
+            Err(error) if error.is_bucket_not_owned() => Err(rows_moved()),
             result => self.finish(target, result),
         }
     }

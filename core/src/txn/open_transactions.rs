@@ -55,7 +55,7 @@ pub fn explain_conflict(
 ) -> SqlError {
     match &replicas.shard {
         Some(shard) => transactions.explain_conflict(shard, id),
-        None => basalt_shard::transactions::read_conflict(),
+        None => basalt_shard::transactions::transaction_lost(),
     }
 }
 

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, Term};
+use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
+use basalt_cluster::admin::cluster_alerts;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 use basalt_shard::ShardReplica;
@@ -15,6 +16,7 @@ use basalt_storage::wal::Wal;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::instance::Instance;
+use crate::monitor::health::in_doubt_transactions;
 use crate::phase::Phase;
 use crate::replicas::handovers::unfinished_handovers;
 use crate::replicas::ring_replica::RingReplica;
@@ -308,6 +310,30 @@ impl Instance {
     /// Returns whether the health endpoint reports the instance as ready.
     pub fn is_ready(&self) -> bool {
         self.state.borrow().is_ready()
+    }
+
+    /// Returns the texts of the alerts that `basalt status` would get from this instance.
+    pub fn alerts(&self) -> Vec<String> {
+        let alerts = self.state.borrow().with_view(cluster_alerts);
+        alerts.into_iter().map(|alert| alert.text).collect()
+    }
+
+    /// Returns the prepared transactions of the replica, each with whether it is reported as in
+    /// doubt.
+    pub fn prepared_transactions(&self) -> Vec<(TransactionId, bool)> {
+        let state = &*self.state.borrow();
+        let is_reported = |id| in_doubt_transactions(state).any(|known| known.transaction == id);
+        let prepared = state.replicas.shard.iter().flat_map(|shard| shard.ledger.prepared());
+        prepared.map(|(id, _)| (id, is_reported(id))).collect()
+    }
+
+    /// Returns the sequence number of the latest wait for a row lock, and the waiting transactions
+    /// with the numbers of their waits. A wait for a table lock has the number 0.
+    pub fn lock_waits(&self) -> (u64, Vec<(TransactionId, u64)>) {
+        let transactions = &self.state.borrow().transactions;
+        let rows = transactions.locks.waits().into_iter().map(|wait| (wait.transaction, wait.number));
+        let tables = transactions.table_locks.waiters().map(|id| (id, 0));
+        (transactions.locks.latest_wait(), rows.chain(tables).collect())
     }
 
     /// Returns whether all appended WAL records are durable. On a full disk, they can stay buffered

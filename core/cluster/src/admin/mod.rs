@@ -18,6 +18,7 @@ use crate::RingState;
 use crate::governor::{ObservedGroup, ObservedInstance};
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
+pub use alerts::{Alert, AlertSeverity, cluster_alerts};
 pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
 pub use sessions_json::{activity_json, table_label};

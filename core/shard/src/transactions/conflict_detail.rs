@@ -2,14 +2,15 @@
 //!
 //! The row is searched only after validation has failed, so a commit does not pay for it. The
 //! description travels in [`QuotedValues`], and becomes the error's detail only after the client's
-//! instance has found that the user may read the key.
+//! instance has found that the user may read the key. Other users are told only the table.
 
 use basalt_base::error::QuotedValues;
 use basalt_base::{BucketId, SqlError, TableId, Timestamp, TransactionId};
 use basalt_types::{RowWrite, lsn, text_format};
 
-use super::{OpenTransaction, Transactions, conflict, read_conflict};
+use super::{OpenTransaction, Transactions, conflict, not_repeatable, read_conflict, rows_moved, transaction_lost};
 use crate::replica::ShardReplica;
+use crate::txn::read_set::ReadSet;
 
 /// The number of writes of each kind that are searched for the row.
 const WRITES_SEARCHED_MAX: usize = 10_000;
@@ -34,6 +35,18 @@ enum Writer {
 }
 
 impl<'a> ConflictingWrite<'a> {
+    /// Returns a write in the store that is newer than `at` and conflicts with `reads`.
+    fn stored(shard: &'a ShardReplica, reads: &'a ReadSet, at: Timestamp) -> Option<Self> {
+        let (table, bucket, key) = reads.first_conflict(&shard.store, at, WRITES_SEARCHED_MAX)?;
+        // A row of a cold table that has been flushed since has no stamp in memory.
+        let commit = shard.store.last_commit(table, bucket, key)?;
+        let writer = match commit.log_index <= shard.group.committed() {
+            true => Writer::Committed(commit.ts),
+            false => Writer::Committing(commit.ts),
+        };
+        Some(ConflictingWrite { table, bucket, key, row: None, writer })
+    }
+
     fn prepared(id: TransactionId, write: &'a RowWrite) -> ConflictingWrite<'a> {
         let RowWrite { table, bucket, .. } = *write;
         let (key, row) = (&write.key[..], write.row.as_deref());
@@ -92,7 +105,8 @@ impl<'a> ConflictingWrite<'a> {
         };
         let table = named;
         let values = vec![format!("{subject} of relation \"{}\" {writer}.", table.name)];
-        let redacted_detail = error.fields.detail.clone();
+        let redacted_detail =
+            Some(format!("A row of relation \"{}\" was changed by another transaction.", table.name));
         error.with_quoted_values(QuotedValues {
             table: table.id,
             owner: table.owner,
@@ -108,16 +122,8 @@ impl OpenTransaction {
     pub(super) fn explain_conflict(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
         let (store, at, read_sets) =
             (&shard.store, self.snapshot_ts, [&self.reads, &self.latest.reads]);
-        let committed = read_sets.iter().find_map(|reads| {
-            let (table, bucket, key) = reads.first_conflict(store, at, WRITES_SEARCHED_MAX)?;
-            // A row of a cold table that has been flushed since has no stamp in memory.
-            let commit = store.last_commit(table, bucket, key)?;
-            let writer = match commit.log_index <= shard.group.committed() {
-                true => Writer::Committed(commit.ts),
-                false => Writer::Committing(commit.ts),
-            };
-            Some(ConflictingWrite { table, bucket, key, row: None, writer })
-        });
+        let committed =
+            read_sets.into_iter().find_map(|reads| ConflictingWrite::stored(shard, reads, at));
         let prepared = || {
             let others = shard.ledger.prepared().filter(|(other, _)| *other != id);
             let writes = others.flat_map(|(other, prepared)| {
@@ -139,8 +145,13 @@ impl OpenTransaction {
                 },
             )
         };
+        let is_read = |bucket| read_sets.iter().any(|reads| reads.depends_on(bucket));
         match committed.or_else(prepared).or_else(large) {
             Some(write) => write.to_error(shard),
+            None if shard.ledger.changed_since(self.bucket_changes, is_read) => rows_moved(),
+            None if shard.tables_being_replaced().any(|table| has_read(&table)) => {
+                conflict("a table that it read is being rewritten")
+            }
             None if read_sets
                 .iter()
                 .flat_map(|reads| reads.tables())
@@ -154,14 +165,23 @@ impl OpenTransaction {
 }
 
 impl Transactions {
-    /// Returns the `40001` error for the transaction `id`, whose reads are invalid. It names no row
-    /// if the cause is another one, such as a bucket move or a flush.
+    /// Returns the `40001` error for the transaction `id`, whose reads are invalid. It names the row,
+    /// or else another cause, such as a bucket move or a flush.
     pub fn explain_conflict(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
-        self.open.get(&id).map_or_else(read_conflict, |open| open.explain_conflict(shard, id))
+        self.open.get(&id).map_or_else(transaction_lost, |open| open.explain_conflict(shard, id))
     }
 }
 
 impl ShardReplica {
+    /// Returns the `40001` error for a statement whose `reads` at the stamp `at` have become
+    /// invalid, and that cannot run again.
+    pub fn explain_outdated(&self, reads: &ReadSet, at: Timestamp) -> SqlError {
+        match ConflictingWrite::stored(self, reads, at) {
+            Some(write) => write.to_error(self),
+            None => not_repeatable(SqlError::statement_outdated()),
+        }
+    }
+
     /// Returns the `40001` error for the transaction `id`, which cannot commit `writes`.
     pub(super) fn write_conflict(&self, writes: &[RowWrite], id: TransactionId) -> SqlError {
         let found = writes.iter().take(WRITES_SEARCHED_MAX).find_map(|write| {
@@ -177,6 +197,10 @@ impl ShardReplica {
                 ConflictingWrite::intents(other, write.table)
             })
         });
-        found.map_or_else(read_conflict, |write| write.to_error(self))
+        match found {
+            Some(write) => write.to_error(self),
+            None if writes.iter().all(|write| self.ledger.owns(write.bucket)) => read_conflict(),
+            None => rows_moved(),
+        }
     }
 }

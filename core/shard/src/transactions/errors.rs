@@ -2,7 +2,8 @@
 
 use basalt_base::{GroupId, SqlError, SqlState};
 
-/// Returns the serialization failure (`40001`) for an invalidated read set.
+/// Returns the serialization failure (`40001`) for an invalidated read set. It names no cause, so a
+/// caller that knows the row or the cause uses another function.
 pub fn read_conflict() -> SqlError {
     conflict("data that it read was changed by another transaction").with_hint(
         "The transaction might succeed if retried. If the application does not retry, set \
@@ -10,10 +11,28 @@ pub fn read_conflict() -> SqlError {
     )
 }
 
-/// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.
+/// Returns `error` with the row or the reason that the serialization failure `cause` names, if any.
 pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
     error.fields.quoted = cause.fields.quoted;
+    error.fields.detail = cause.fields.detail.or(error.fields.detail);
     error
+}
+
+/// Returns the serialization failure (`40001`) for a statement that has failed with `outdated`, a
+/// [`SqlError::statement_outdated`], and cannot run again.
+pub fn not_repeatable(outdated: SqlError) -> SqlError {
+    let detail = "Rows changed while the statement ran, and it could not run again.";
+    with_conflict_of(read_conflict().with_detail(detail), outdated)
+}
+
+/// Returns the serialization failure (`40001`) for a transaction whose buckets have migrated.
+pub fn rows_moved() -> SqlError {
+    conflict("rows that it used have moved to another replica set")
+}
+
+/// Returns the serialization failure (`40001`) for a write that cannot wait for a row lock.
+pub fn row_locked() -> SqlError {
+    conflict("another transaction has locked a row that it wrote")
 }
 
 pub(super) fn conflict(reason: &str) -> SqlError {

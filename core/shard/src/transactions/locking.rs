@@ -20,7 +20,7 @@ use basalt_plan::RowLock;
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
-use super::{OpenTransaction, Transactions, conflict};
+use super::{OpenTransaction, Transactions, row_locked};
 use crate::replica::ShardReplica;
 use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_locks};
 
@@ -122,7 +122,7 @@ impl Transactions {
         if self.open.get(&id).is_some_and(|open| open.has_unlocked_writes)
             && self.locks.first_conflict(requests(), Some(id)).is_some()
         {
-            return Err(conflict("another transaction has locked a row that it wrote"));
+            return Err(row_locked());
         }
         Ok(())
     }

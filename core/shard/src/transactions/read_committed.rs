@@ -62,7 +62,7 @@ impl Transactions {
             let validity = open.validity(shard);
             if validity == ReadValidity::Invalidated {
                 // An earlier reader of the retained snapshot is affected, so repeating this one is futile.
-                return Err(super::read_conflict());
+                return Err(open.explain_conflict(shard, id));
             }
             validity == ReadValidity::Valid
                 && shard.conflicting_prepared(Some(id), self.reads_of(id)).is_none()

@@ -10,7 +10,7 @@ use basalt_types::lock_tag::TableLockMode;
 
 use super::missing_writes::MissingWrites;
 use super::{
-    OpenTransaction, ReadValidity, Transactions, conflict, read_conflict, transaction_lost,
+    OpenTransaction, ReadValidity, Transactions, conflict, rows_moved, transaction_lost, with_conflict_of,
 };
 use crate::replica::{ShardReplica, TURN_ROWS};
 
@@ -50,7 +50,7 @@ impl OpenTransaction {
                 "a table was created or rewritten after this transaction's snapshot",
             ));
         }
-        if self.is_pinned && self.has_moved_tables(shard) { Err(read_conflict()) } else { Ok(()) }
+        if self.is_pinned && self.has_moved_tables(shard) { Err(rows_moved()) } else { Ok(()) }
     }
 
     /// Returns whether the snapshot is old and therefore unusable, because it lacks prepared writes
@@ -96,9 +96,10 @@ impl OpenTransaction {
     /// Returns the error for a statement of the transaction `id` that needs a newer snapshot.
     #[cold]
     fn refresh_error(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
+        let error = self.explain_conflict(shard, id);
         match self.failed_refresh {
-            ReadValidity::StatementOutdated => SqlError::statement_outdated(),
-            _ => self.explain_conflict(shard, id),
+            ReadValidity::StatementOutdated => with_conflict_of(SqlError::statement_outdated(), error),
+            _ => error,
         }
     }
 
@@ -276,7 +277,7 @@ impl Transactions {
             (shard.clock.last(), TransactionProgress { keeps_snapshot, ..progress });
         let at = self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
         if at < newest && !keeps_snapshot {
-            return Err(read_conflict());
+            return Err(self.explain_conflict(shard, progress.id));
         }
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         open.is_pinned = true;

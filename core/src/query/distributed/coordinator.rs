@@ -24,7 +24,7 @@ use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, RowLock};
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::transactions::{read_conflict, with_conflict_of};
+use basalt_shard::transactions::not_repeatable;
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::reader::DistributedReader;
@@ -246,7 +246,7 @@ async fn run_in_transaction(
         };
         match result {
             Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {}
-            Err(error) if error.is_statement_outdated() => return Err(read_conflict()),
+            Err(error) if error.is_statement_outdated() => return Err(not_repeatable(error)),
             result => return result,
         }
         interrupt.check()?;
@@ -313,7 +313,7 @@ async fn run_read_committed(
         transaction.restart_statement();
         if !statement.side_effects.is_reversible() {
             return Err(if error.is_statement_outdated() {
-                with_conflict_of(read_conflict(), error)
+                not_repeatable(error)
             } else {
                 error
             });
@@ -509,7 +509,7 @@ async fn attempt(
             // Report a serialization failure, so that the caller's retries escalate to a global
             // snapshot.
             let should_escalate = is_first && error.is_statement_outdated();
-            return Err(if should_escalate { read_conflict() } else { error });
+            return Err(if should_escalate { not_repeatable(error) } else { error });
         }
     };
     interrupt.check()?;

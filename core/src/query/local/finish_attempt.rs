@@ -6,7 +6,7 @@ use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome, RowOrder};
 use basalt_plan::{RowLock, WaitPolicy};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::{Transactions, read_conflict};
+use basalt_shard::transactions::Transactions;
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
@@ -187,8 +187,11 @@ impl State {
         if attempt.rows_to_lock.borrow().is_empty() {
             return None;
         }
-        if attempt.transaction.is_some_and(|progress| !self.may_write(progress.id)) {
-            return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
+        if let Some(progress) = attempt.transaction
+            && !self.may_write(progress.id)
+        {
+            let error = explain_conflict(&self.replicas, &self.transactions, progress.id);
+            return Some(AttemptOutcome::Finished((Err(error), wait)));
         }
         let requests: Vec<_> = attempt.take_lock_requests(ConstraintLocks::new()).collect();
         if let Some(blocked) =
@@ -226,7 +229,8 @@ impl State {
         }
         basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
         if has_changed && reads_fixed_snapshot(&self.transactions, attempt) {
-            return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
+            let error = shard.explain_outdated(&attempt.reads.borrow(), attempt.read_ts);
+            return Some(AttemptOutcome::Finished((Err(error), wait)));
         }
         release_skipped_rows(&mut self.transactions, attempt);
         Some(AttemptOutcome::Outdated)

@@ -55,7 +55,7 @@ use basalt_base::{CatalogVersion, GroupId, SqlResult};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
-use basalt_shard::transactions::{read_conflict, with_conflict_of};
+use basalt_shard::transactions::{not_repeatable, read_conflict};
 
 use super::one_round::{self, Votes, expects_final_vote};
 use super::outcomes::{self, CommitDecision};
@@ -248,7 +248,7 @@ async fn validate_prepared(
     deadline: Mono,
 ) -> SqlResult<()> {
     validate(instance, transaction, readers, unsent, deadline).await.map_err(|error| {
-        if error.is_statement_outdated() { with_conflict_of(read_conflict(), error) } else { error }
+        if error.is_statement_outdated() { not_repeatable(error) } else { error }
     })
 }
 

@@ -11,7 +11,7 @@ use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::feed::LoggedWrites;
-use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost, with_conflict_of};
+use basalt_shard::transactions::{ReadValidity, rows_moved, transaction_lost, with_conflict_of};
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
 
@@ -255,7 +255,7 @@ impl State {
         // resolved.
         let is_prepared = shard.ledger.transaction(progress.id).is_some();
         if !is_prepared && !transactions.owns_written_buckets(shard, progress.id) {
-            return Err(read_conflict());
+            return Err(rows_moved());
         }
         let validated = transactions.validate(shard, progress).map(drop);
         if validated.is_ok() {

@@ -147,7 +147,7 @@ pub async fn wait_for_row(
     interrupt.check()?;
     match result {
         Some(Some(LockWaitOutcome::Granted)) => Ok(()),
-        Some(Some(LockWaitOutcome::Deadlock)) => Err(deadlock()),
+        Some(Some(LockWaitOutcome::Deadlock(blockers))) => Err(deadlock(locker.id, &blockers)),
         Some(None) => Err(transaction_lost()),
         None => {
             let message = "canceling statement due to lock timeout";

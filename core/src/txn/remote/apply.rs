@@ -12,7 +12,7 @@ use basalt_exec::constraints::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::{Transactions, read_conflict, transaction_lost};
+use basalt_shard::transactions::{Transactions, row_locked, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::inline_key::Key;
 use basalt_types::lock_tag::TableLockMode;
@@ -81,7 +81,7 @@ pub async fn apply(
         };
         if conflict.is_some() && on_conflict == OnLockConflict::Refuse {
             basalt_runtime::sometimes!("transaction: a batch that would wait is refused");
-            return Err(read_conflict());
+            return Err(row_locked());
         }
         // Restart now, so that a `DELETE` does not go on to wait for the children of a row that no
         // longer qualifies.
