@@ -20,10 +20,11 @@ MANIFEST = Path("target/mutations.json")
 SOURCES = [
     *(f"core/src/{name}" for name in ("advisory", "cold", "ddl", "feed", "follower")),
     *(f"core/src/{name}" for name in ("backup_service", "call", "engine", "publisher")),
-    *(f"core/src/{name}" for name in ("subscriber", "state", "dispatch", "replicas/leader")),
-    *(f"core/src/{name}" for name in ("query", "rebalance", "replication", "routine", "txn")),
-    "core/shard/src",
-    "core/exec/src",
+    *(f"core/src/{name}" for name in ("state", "dispatch", "replicas")),
+    *(f"core/src/{name}" for name in ("query", "rebalance", "replication", "txn")),
+    *(f"core/{name}/src" for name in ("shard", "exec", "routine", "subscriber")),
+    *(f"core/{name}/src" for name in ("storage", "lsm", "consensus")),
+    "core/planner/src/optimizer",
 ]
 # Lines whose only effect is on logs, statistics, costs or the simulator's own probes.
 UNOBSERVABLE = re.compile(r"\w!|metric|counter|stats|statistics|charge|work\(\)|reserve\(|\blet\b")

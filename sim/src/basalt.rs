@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_core::base::format::FormatRange;
-use basalt_core::base::{BucketId, DatabaseId, GroupId, SqlState};
+use basalt_core::base::{BucketId, DatabaseId, GroupId};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::message::{
@@ -63,8 +63,8 @@ impl Basalt {
     }
 
     /// Returns the command that expels this instance, or `None` if it cannot be expelled.
-    pub fn expulsion(&self) -> Option<Body> {
-        Some(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true })
+    pub fn expulsion(&self, force: bool) -> Option<Body> {
+        Some(Body::Expel { request: 1, uuid: self.instance.uuid()?, force })
     }
 
     /// Returns the command that expels this instance's whole replica set, or `None` if there is
@@ -98,18 +98,6 @@ impl Basalt {
         let subject = basalt_core::MoveSubject::Bucket(bucket);
         let command = Control::Move { subject, to: Some(self.instance.replicaset_name()?) };
         Some(Body::Control { request: 1, command })
-    }
-
-    /// Returns the report in `msg`, if it is the reply to a verification that has found damage.
-    pub fn damage_report(msg: &Msg) -> Option<&str> {
-        match msg.body() {
-            Body::CommandReply { outcome: Err(error), .. }
-                if error.state == SqlState::DataCorrupted =>
-            {
-                Some(&error.message)
-            }
-            _ => None,
-        }
     }
 
     /// Returns the request `id` to this instance, as another member of the cluster would send it.

@@ -102,6 +102,8 @@ features! {
         Disks "disks" 16 [] "I/O errors, corruption, power loss and torn files";
         Clocks "clocks" 9 [] "clocks that drift, jump and stop";
         Processes "processes" 14 [] "crashes, pauses, restarts and new addresses";
+        Mistakes "mistakes" 16 [] "an operator who copies a disk, or sets a wrong clock or limit";
+        Chains "chains" 10 [] "second faults during the election or restart that a first one causes";
         Sites "sites" 6 [Replicated] "data centers that are cut off or lose power";
         Membership "membership" 18 [Paced] "instances or replica sets that join and leave";
         Failovers "failovers" 13 [Replicated] "leaders that are isolated or replaced";
@@ -248,7 +250,7 @@ impl Feature {
             | (Membership, PartialHealing | BeyondBudget)
             | (PartialHealing, BeyondBudget) => true,
             // A step fault has no target until it triggers, so it cannot be left unhealed.
-            (PartialHealing, Steps | Delays) => true,
+            (PartialHealing, Steps | Delays | Chains) => true,
             // These need different numbers of instances.
             (Arbiter, EvenReplicas | Tiers | Failovers | Outage)
             | (EvenReplicas, Failovers | Permanent | PartialSet)

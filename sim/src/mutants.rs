@@ -157,9 +157,9 @@ fn recipe_for(name: &str) -> Recipe {
         "ExpireRenewedRow" => &[Expiry, Paced],
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
-        "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Processes],
-        "OverfillFollower" => &[Mixed, Replicated, TightLimit, Processes],
-        "TrustOwnClock" => &[Inserts, Replicated, Clocks],
+        "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Mistakes],
+        "OverfillFollower" => &[Mixed, Replicated, TightLimit, Mistakes],
+        "TrustOwnClock" => &[Inserts, Replicated, Mistakes],
         _ => return Recipe::default(),
     })
 }

@@ -445,12 +445,12 @@ impl Plan {
         !self.has(Feature::Paced)
     }
 
-    /// Returns whether a fault may invalidate replication slots. A replica set discards its changes
-    /// when its disk is full, and a recovery cannot tell whether it has lost any.
-    pub fn may_lose_slots(&self) -> bool {
-        self.faults
-            .iter()
-            .any(|fault| matches!(fault.kind, FaultKind::DiskFull | FaultKind::QuorumLoss))
+    /// Returns whether the tables of `feed` only accompany other workloads, so that one slow writer
+    /// and one subscriber suffice.
+    pub fn has_light_feed(&self) -> bool {
+        self.features.iter().filter(|feature| feature.is_workload()).count() > 1
+            && !self.has(Feature::ChangeOrder)
+            && !self.has(Feature::Subscription)
     }
 
     /// Returns the election timeout of the instances.

@@ -70,7 +70,8 @@ fn assert_reaches(features: &[Feature], goal: &str, is_reached: impl Fn(&Verdict
 #[test]
 fn faults_that_wait_for_a_step_take_effect() {
     use FaultKind::*;
-    let cases: [(&[Feature], &[FaultKind]); 3] = [
+    let cases: [(&[Feature], &[FaultKind]); 4] = [
+        (&[Bank, Chains, Replicated], &[StepIsolate, StepPowerLoss]),
         (&[Bank, Steps, Moves], &[MoveBuckets, StepDelay, StepPowerLoss]),
         (&[Bank, Steps, Replicated], &[StepIsolate]),
         (&[Mixed, Steps, Sharded], &[StepPause, StepPartition]),
@@ -192,7 +193,7 @@ fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
                 .any(|(_, reply)| reply.as_ref().is_err_and(|error| error.contains(text)))
         };
         has_error(false, ") of relation \"item\" was changed by a transaction that committed at ")
-            && has_error(true, "at commit. The transaction cannot commit: data that it read")
+            && has_error(true, "A row of relation \"item\" was changed by another transaction")
     });
 }
 

@@ -557,7 +557,8 @@ impl RowLocks {
         if self.would_deadlock(&request, id) {
             basalt_runtime::sometimes!("transaction: a deadlock");
             let lock = self.rows.get(&request.key);
-            let blockers: Vec<_> = lock.iter().flat_map(|lock| lock.blockers(Some(id), mode)).collect();
+            let blockers: Vec<_> =
+                lock.iter().flat_map(|lock| lock.blockers(Some(id), mode)).collect();
             return Err(deadlock(id, &blockers));
         }
         let (completion, resolver) = spawner.completion();

@@ -93,7 +93,10 @@ use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
 use errors::conflict;
-pub use errors::{no_leader, not_repeatable, read_conflict, row_locked, rows_moved, transaction_lost, with_conflict_of};
+pub use errors::{
+    no_leader, not_repeatable, read_conflict, row_locked, rows_moved, transaction_lost,
+    with_conflict_of,
+};
 use missing_writes::MissingWrites;
 pub use spill_state::{SpillLimits, SpillTask};
 

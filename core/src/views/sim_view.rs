@@ -331,7 +331,8 @@ impl Instance {
     /// with the numbers of their waits. A wait for a table lock has the number 0.
     pub fn lock_waits(&self) -> (u64, Vec<(TransactionId, u64)>) {
         let transactions = &self.state.borrow().transactions;
-        let rows = transactions.locks.waits().into_iter().map(|wait| (wait.transaction, wait.number));
+        let rows =
+            transactions.locks.waits().into_iter().map(|wait| (wait.transaction, wait.number));
         let tables = transactions.table_locks.waiters().map(|id| (id, 0));
         (transactions.locks.latest_wait(), rows.chain(tables).collect())
     }

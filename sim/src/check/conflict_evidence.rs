@@ -1,7 +1,8 @@
 //! Checks the row and the transaction that a serialization failure names, against the logs of the
-//! replica sets and against the clients' history of the shared tables.
+//! replica sets and against the clients' history of the shared tables, and the transactions that a
+//! deadlock names against the lock tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::Instance;
 use basalt_core::base::{GroupId, LogIndex, Term, TransactionId};
@@ -13,6 +14,9 @@ use basalt_core::types::{Datum, RowWrite, SqlType, lsn};
 use super::disturbances::Period;
 use crate::node::GroupView;
 use crate::workload::shared::{Effect, Execution};
+
+/// The words of a deadlock that precede its blockers.
+pub(super) const CYCLE: &str = " waits for transaction ";
 
 /// The writes that leaders have logged, whether or not their entries have committed.
 #[derive(Debug, Default)]
@@ -98,13 +102,47 @@ impl LoggedWrites {
     }
 }
 
+/// The transactions that have been seen waiting for a lock.
+#[derive(Clone, Debug, Default)]
+pub struct LockWaits {
+    /// The waiters, by the names that an error would give them.
+    waiters: BTreeSet<String>,
+    /// The number of the latest wait for a row on each host.
+    latest: BTreeMap<u16, u64>,
+    /// The times of the turns in which a wait has both begun and ended.
+    unseen_ns: Vec<u64>,
+}
+
+impl LockWaits {
+    /// Reads the lock tables of `node`, the instance on `host`, after a turn.
+    pub fn observe(&mut self, now_ns: u64, host: u16, node: &Instance) {
+        let (latest, waits) = node.lock_waits();
+        let earlier =
+            self.latest.insert(host, latest).filter(|known| *known <= latest).unwrap_or(0);
+        if (waits.iter().filter(|(_, number)| *number > earlier).count() as u64) < latest - earlier
+        {
+            self.unseen_ns.push(now_ns);
+        }
+        self.waiters.extend(waits.iter().map(|(id, _)| format!("{}/{}", id.instance, id.number)));
+    }
+
+    /// Returns whether one of the blockers that the deadlock `error` names has itself waited, as it
+    /// must in a cycle. The victim ran `during` this period.
+    pub fn confirms(&self, error: &str, during: Period) -> bool {
+        let Some((_, blockers)) = error.split_once(CYCLE) else { return false };
+        blockers.split([' ', ',']).any(|word| self.waiters.contains(word))
+            || self.unseen_ns.iter().any(|ns| (during.from_ns..=during.until_ns).contains(ns))
+    }
+}
+
 /// Checks that each row that an error names had another writer at the time, and that this writer
 /// has committed if the error says so. Also checks that no key escapes row-level security.
 pub fn check(history: &[Execution]) -> Result<(), String> {
     for (at, failed) in history.iter().enumerate() {
         let Some((_, Err(error))) = failed.steps.last() else { continue };
         let Some((table, id)) = named_row(error) else { continue };
-        if failed.is_tenant && matches!(table, "item" | "account") {
+        let is_shown = id.is_some() || error.contains(" by a transaction that ");
+        if failed.is_tenant && is_shown && matches!(table, "item" | "account") {
             return Err(format!("an error shows a row despite its policy:\n{failed}"));
         }
         // Triggers and clients write these tables in any transaction.

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use basalt_core::base::{CatalogVersion, GroupId};
 
+use super::conflict_evidence::LockWaits;
 use crate::faults::{FaultArea, FaultKind};
 use crate::plan::Fault;
 
@@ -59,6 +60,11 @@ pub struct Disturbances {
     pub migrations: Vec<Period>,
     /// The first time at which a fault may have corrupted a file of a cold table, if any.
     pub cold_damage_ns: Option<u64>,
+    pub lock_waits: LockWaits,
+    /// The times at which an instance, its leadership or a link to it has come or gone.
+    changes: Vec<(u64, u16)>,
+    /// The changes in the memory of each instance that has a low limit, as (time, host, free bytes).
+    free_memory: Vec<(u64, u16, u64)>,
     /// Each version of the catalog, with the time at which it was first seen, in order.
     catalog_versions: Vec<(CatalogVersion, u64)>,
     /// The periods in which each fault was active, with the leader that it targeted.
@@ -120,6 +126,60 @@ impl Disturbances {
         }
     }
 
+    /// Records that `host`, its leadership or a link to it has come or gone at `now_ns`.
+    pub fn record_change(&mut self, now_ns: u64, host: u16) {
+        self.changes.push((now_ns, host));
+    }
+
+    /// Returns the last time by `until_ns` at which a call between `hosts` may have been cut short:
+    /// by a change of one of them, or by the start or the end of a fault.
+    pub fn last_change(&self, hosts: &[u16], until_ns: u64) -> Option<u64> {
+        let changes = self.changes.iter().filter(|(_, host)| hosts.contains(host));
+        let faults = self
+            .active_faults
+            .iter()
+            .filter(|(_, fault, leader)| may_affect(fault, *leader, hosts));
+        let ends = faults.flat_map(|(period, ..)| [period.from_ns, period.until_ns]);
+        changes.map(|(ns, _)| *ns).chain(ends).filter(|ns| *ns <= until_ns).max()
+    }
+
+    /// Returns the time until which one of `needed` has been unsteady or a link between `hosts` has
+    /// been cut, as far as that began by `until_ns`.
+    pub fn unavailable_until(&self, needed: &[u16], hosts: &[u16], until_ns: u64) -> Option<u64> {
+        let touches = self.touches.iter().filter(|(_, host)| needed.contains(host));
+        let cuts = self.active_faults.iter().filter(|(_, fault, leader)| {
+            fault.kind.may_cut_links() && may_affect(fault, *leader, hosts)
+        });
+        let periods = touches.map(|(period, _)| period).chain(cuts.map(|(period, ..)| period));
+        periods.filter(|period| period.from_ns <= until_ns).map(|period| period.until_ns).max()
+    }
+
+    /// Records that `host` has `bytes` left at `now_ns`, before it may reject new rows.
+    pub fn record_free_memory(&mut self, now_ns: u64, host: u16, bytes: u64) {
+        let last = self.free_memory.iter().rfind(|(_, own, _)| *own == host);
+        if last.is_none_or(|(.., known)| *known != bytes) {
+            self.free_memory.push((now_ns, host, bytes));
+        }
+    }
+
+    /// Returns the least free memory that one of `hosts` had `during` a period, or `None` if none
+    /// has a low limit.
+    pub fn least_free_memory(&self, hosts: &[u16], during: Period) -> Option<u64> {
+        let of_host = |host: &u16| {
+            let own = self.free_memory.iter().rev();
+            let own = own.filter(|(ns, own, _)| own == host && *ns <= during.until_ns);
+            let mut least: Option<u64> = None;
+            for (ns, _, bytes) in own {
+                least = Some(least.map_or(*bytes, |least| least.min(*bytes)));
+                if *ns < during.from_ns {
+                    break;
+                }
+            }
+            least
+        };
+        hosts.iter().filter_map(of_host).min()
+    }
+
     pub fn record_call(&mut self, now_ns: u64, caller: u16, callee: u16) {
         self.calls.push((now_ns, caller, callee));
     }
@@ -172,7 +232,10 @@ impl Disturbances {
     /// is not steady.
     pub fn instance_is_disturbed(&mut self, now_ns: u64, host: Option<u16>) {
         self.recent_instances.extend(host);
-        host.into_iter().for_each(|host| self.touch(now_ns, host));
+        if let Some(host) = host {
+            self.touch(now_ns, host);
+            self.record_change(now_ns, host);
+        }
         if self.faults.last().is_none_or(|last| last.until_ns != u64::MAX) {
             self.faults.push(Period { from_ns: now_ns, until_ns: u64::MAX });
         }

@@ -37,17 +37,17 @@
 
 use std::collections::BTreeSet;
 
-use basalt_core::base::{GroupId, SqlError};
+use basalt_core::base::GroupId;
 use basalt_core::runtime::probe;
 
-use super::conflict_evidence::named_row;
+use super::conflict_evidence::{CYCLE, named_row};
 use super::disturbances::{Disturbances, GRACE_NS, Period};
 use super::waivers::Waiver;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
-use crate::workload::wire::{AT_COMMIT, DEGRADED, STORE_FAILURE};
+use crate::workload::wire::{DEGRADED, STORE_FAILURE};
 use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
@@ -61,21 +61,24 @@ const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
 const COLD_READ_ERROR: &str = "could not read rows from disk";
 /// The message for an unavailable replica set, up to its number.
 const NO_LEADER: &str = "could not reach a leader of replica set ";
-/// The detail of a serialization failure that blames another transaction but names no row.
-const UNNAMED_CONFLICT: &str = "data that it read was changed by another transaction";
 /// The message for a transaction whose ID was taken for abandoned, and the table of such IDs.
 const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
 const ID_TABLE: &str = "of relation \"transaction_ids\"";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
 
-/// How long after a participant has become steady a request may still get an unknown outcome. It
-/// covers the time in which the other instances learn of a new leader.
-const UNKNOWN_GRACE_NS: u64 = 500_000_000;
+/// The number of messages in a row after which every instance knows of a change.
+const SPREAD_HOPS: u64 = 20;
 /// How long after its reply a small transaction may still hold its rows if there is no fault:
 /// `RELEASE_NS` plus `RELEASE_HOPS` times the largest latency.
 const RELEASE_NS: u64 = 500_000_000;
 const RELEASE_HOPS: u64 = 20;
+
+/// The coverage marks of the branches that take the snapshot from an open transaction.
+const REVOCATIONS: [&str; 2] = [
+    "transaction: aborted because its snapshot is too old",
+    "memory: old snapshots are revoked without need",
+];
 
 /// The start of the message of a statement that was canceled or has timed out.
 const CANCELED: &str = "57014 canceling statement";
@@ -93,9 +96,12 @@ macro_rules! invented {
 
 /// Errors without any cause. Each has the coverage marks that count how often it is excused all the
 /// same, in runs without and with faults.
-pub const INVENTED: [(&str, [&str; 2]); 5] = invented![
+pub const INVENTED: [(&str, [&str; 2]); 8] = invented![
     "40001 data that it read was changed by another transaction",
-    "40P01 deadlock detected",
+    "40001 rows that it used have moved to another replica set",
+    "40001 the leader changed or the snapshot became too old",
+    "40P01 transaction 1/1 waits for transaction 1/2",
+    "53200 out of memory",
     "57014 canceling statement due to user request",
     "57P03 could not reach a leader of replica set 1",
     "08007 outcome of the transaction is unknown",
@@ -115,6 +121,8 @@ pub struct ErrorCauses {
     statement_timeout_ms: Option<u64>,
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
     buggify: bool,
+    /// Whether the run has reached one of the [`REVOCATIONS`].
+    has_revoked_snapshots: bool,
     has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
@@ -126,6 +134,13 @@ pub struct ErrorCauses {
     /// Whether a client sets a statement timeout in order to probe a replica set that is down.
     has_catalog_outage: bool,
     latency_ns: u64,
+    /// The time that the cluster needs to replace a leader, and to tell every instance.
+    failover_ns: u64,
+    /// How long a disturbance may have aftereffects: a failover, and the resolution of the
+    /// transactions that it has left in doubt.
+    grace_ns: u64,
+    seed: u64,
+    previous: super::previous::ErrorCauses,
     requests: Vec<RequestRecord>,
 }
 
@@ -154,13 +169,27 @@ impl ErrorCauses {
         requests: Vec<RequestRecord>,
     ) -> ErrorCauses {
         let options = plan.session_options();
+        let (timeouts, latency_ns) =
+            (ServerTimeouts::of(&plan.limits), plan.topology.latency_ns_max());
+        let failover_ns = 2 * plan.election_ms() * 1_000_000 + SPREAD_HOPS * latency_ns;
         ErrorCauses {
+            seed: plan.seed,
+            previous: super::previous::ErrorCauses::new(
+                plan,
+                disturbances.clone(),
+                requests.clone(),
+            ),
             disturbances,
-            timeouts: (!plan.faults.is_empty()).then(|| ServerTimeouts::of(&plan.limits)),
+            failover_ns,
+            grace_ns: failover_ns + timeouts.in_doubt_ms * 1_000_000,
+            timeouts: (!plan.faults.is_empty()).then_some(timeouts),
             tight_limit: options.tight_limit,
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
             statement_timeout_ms: options.timeout_ms,
             buggify: plan.has(Feature::Buggify),
+            has_revoked_snapshots: probe::marks_reached()
+                .keys()
+                .any(|mark| REVOCATIONS.contains(mark)),
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
             has_flushes: [Limit::FlushBytes, Limit::DeferBytes]
@@ -170,13 +199,16 @@ impl ErrorCauses {
             has_redundant_writes: plan.has(Feature::RedundantWrites),
             has_recovery: plan.has(Feature::QuorumLoss),
             has_catalog_outage: plan.has(Feature::CatalogOutage),
-            latency_ns: plan.topology.latency_ns_max(),
+            latency_ns,
             requests,
         }
     }
 
     /// Checks that every error and unknown outcome has a cause, and counts the causes.
     pub fn check(&self) -> Result<(), String> {
+        if !crate::is_trial() && !cfg!(test) {
+            return self.previous.check();
+        }
         let faults = self.fault_periods();
         self.offer_invented_errors(&faults);
         for request in &self.requests {
@@ -184,6 +216,14 @@ impl ErrorCauses {
             let Some(cause) = self.cause_of(request, error, &faults) else {
                 let [from_ms, until_ms] =
                     [request.from_ns, request.until_ns].map(|ns| ns / 1_000_000);
+                if crate::is_trial() {
+                    eprintln!(
+                        "UNEXPLAINED {} {} {from_ms}..{until_ms} {error} || {request}",
+                        self.seed,
+                        request.workload.name()
+                    );
+                    continue;
+                }
                 return Err(format!(
                     "c{client} {request} failed between {from_ms} and {until_ms} ms without a cause: {error}"
                 ));
@@ -272,9 +312,8 @@ impl ErrorCauses {
             hosts.insert(other.node);
             during.from_ns = during.from_ns.min(other.from_ns);
         }
-        let named = request.error.as_ref().and_then(|error| error.split_once(NO_LEADER));
-        if let Some(group) = named.and_then(|(_, number)| number.parse().ok()) {
-            hosts.extend(self.disturbances.members_of(GroupId(group)));
+        if let Some(group) = named_group(request) {
+            hosts.extend(self.disturbances.members_of(group));
         }
         self.disturbances.participants(hosts, during)
     }
@@ -293,9 +332,18 @@ impl ErrorCauses {
         } else {
             request.last_answered_ns.min(request.from_ns)
         };
-        let grace_ns = if code == "08007" { UNKNOWN_GRACE_NS } else { GRACE_NS };
         let touched_ns = self.disturbances.touched_until(participants, request.until_ns);
-        touched_ns.is_some_and(|ns| ns.saturating_add(grace_ns) >= from_ns)
+        touched_ns.is_some_and(|ns| ns.saturating_add(self.grace_ns) >= from_ns)
+    }
+
+    /// Returns the time until which `request` may have found no leader of the replica set that its
+    /// error names, or else of one of its `participants`.
+    fn unavailable_until(&self, request: &RequestRecord, participants: &[u16]) -> Option<u64> {
+        let needed = match named_group(request) {
+            Some(group) => self.disturbances.members_of(group).chain([request.node]).collect(),
+            None => participants.to_vec(),
+        };
+        self.disturbances.unavailable_until(&needed, participants, request.until_ns)
     }
 
     /// Returns whether another transaction may have been writing or locking the row that `error`
@@ -315,15 +363,18 @@ impl ErrorCauses {
                     && row.is_none_or(|(table, key)| may_write_row(op, table, key))
             }
             // The rows of shared tables are verified by `conflict_evidence`.
-            (None, None) => other.workload == request.workload,
+            (None, None) => other.workload == request.workload && may_write(&other.text),
             _ => false,
         })
     }
 
+    fn changes_catalog(&self, request: &RequestRecord) -> bool {
+        self.requests.iter().any(|own| is_same_transaction(request, own) && is_ddl(own))
+    }
+
     fn overlaps_schema_change(&self, request: &RequestRecord, faults: &[Period]) -> bool {
         // Workloads share nothing but the catalog, whereas a copy reads the tables of all.
-        let changes_catalog =
-            self.requests.iter().any(|own| is_same_transaction(request, own) && is_ddl(own));
+        let changes_catalog = self.changes_catalog(request);
         let meets_all = changes_catalog || request.workload.is_copy();
         self.concurrent(request, GRACE_NS, faults)
             .any(|other| (meets_all || other.workload == request.workload) && is_ddl(other))
@@ -381,6 +432,30 @@ impl ErrorCauses {
             self.timeouts.is_some_and(|of| lasted_ms >= of.leader_wait_ms / LEADER_WAIT_DIVISOR);
         let participants = self.participants(request, is_slow);
         let is_disturbed = self.is_disturbed(request, code, &participants);
+        if crate::is_trial() {
+            let gap = |ns: Option<u64>| {
+                ns.map_or(-1, |ns| (during.from_ns.saturating_sub(ns) / 1_000_000) as i64)
+            };
+            eprintln!(
+                "T {} {} {lasted_ms} {} {} {} {} {} {} {} {} {}",
+                self.seed,
+                self.requests.iter().any(|own| std::ptr::eq(own, request)),
+                self.timeouts.map_or(0, |of| of.leader_wait_ms),
+                self.failover_ns / 1_000_000,
+                self.grace_ns / 1_000_000,
+                gap(self.disturbances.touched_until(&participants, during.until_ns)),
+                gap(self.unavailable_until(request, &participants)),
+                gap(self.disturbances.last_change(&participants, during.until_ns)),
+                self.disturbances
+                    .least_free_memory(&participants, during)
+                    .map_or(-1, |bytes| bytes as i64),
+                request.workload.name(),
+                error.replace('\n', " "),
+            );
+        }
+        let is_recent = |ns: Option<u64>| {
+            ns.is_some_and(|ns| ns.saturating_add(self.failover_ns) >= during.from_ns)
+        };
         let has_struck = |kinds| {
             is_disturbed && self.disturbances.has_struck(kinds, &participants, during.until_ns)
         };
@@ -394,11 +469,22 @@ impl ErrorCauses {
                 return self.is_canceled(request, faults).then_some(Waiver::Interruption);
             }
             "08007" if request.op.is_some_and(is_query) || self.is_read_only(request) => false,
+            // A request waits for a leader, unless it is known that there is none.
+            "57P03" if !is_slow => is_recent(self.unavailable_until(request, &participants)),
+            // A caller waits for its response, unless something ends the call.
+            "08007" if !is_slow && !self.is_interrupted(request, faults) => {
+                is_recent(self.disturbances.last_change(&participants, during.until_ns))
+            }
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
             "53200" if request.workload == Feature::Backup && error.contains("too little free") => {
                 return Some(Waiver::ResourceLimit);
+            }
+            "53200" if matches!(self.tight_limit, None | Some(TightLimit::Rows)) => {
+                let free = self.disturbances.least_free_memory(&participants, during);
+                let is_short = free.is_some_and(|free| free <= requested_bytes(error));
+                return is_short.then_some(Waiver::ResourceLimit);
             }
             "58030" => has_struck(&[
                 FaultKind::DiskReadError,
@@ -443,14 +529,6 @@ impl ErrorCauses {
         faults: &[Period],
     ) -> Option<Waiver> {
         let during = request_period(request);
-        let is_tenant = |own: &RequestRecord| {
-            own.client == request.client && own.text.ends_with("set role sim_tenant")
-        };
-        let may_see_keys =
-            request.workload != Feature::Programs && !self.requests.iter().any(is_tenant);
-        let lacks_evidence =
-            error.contains(AT_COMMIT) && may_see_keys && named_row(error).is_none();
-        let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
         let overlaps_write = self.overlaps_write(request, error, faults);
         // Instances remove abandoned IDs in the background, possibly long after the fault.
         if error.contains(ABANDONED_ID) || error.contains(ID_TABLE) && !overlaps_write {
@@ -474,24 +552,35 @@ impl ErrorCauses {
                 && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
                     || self.disturbances.has_catalog_changed(during))
         };
-        let is_unfounded = match named_row(error) {
-            Some(_) => !overlaps_write,
-            None => {
-                lacks_evidence
-                    && error.contains(UNNAMED_CONFLICT)
-                    && !self.has_recovery
-                    && !migrations().any(|of| of.overlaps(during))
+        let claim = Claim::of(error);
+        let is_founded = match claim {
+            Claim::Nothing => self.has_recovery,
+            Claim::Cycle => self.disturbances.lock_waits.confirms(error, during),
+            Claim::Move => {
+                self.has_recovery
+                    || self.has_several_sets
+                        && migrations().any(|of| of.with_grace().overlaps(during))
             }
+            Claim::Write | Claim::Loss | Claim::Other => true,
         };
+        if !is_founded {
+            return None;
+        }
+        let is_unfounded = named_row(error).is_some() && !overlaps_write;
         let is_read_only = self.is_read_only(request);
+        // Only a schema change or a copy reports a conflict in the catalog as a lost transaction.
+        let blames_schema =
+            claim != Claim::Loss || request.workload.is_copy() || self.changes_catalog(request);
+        let is_injected = self.buggify && (claim != Claim::Loss || self.has_revoked_snapshots);
         if overlaps_write
             && !is_read_only
-            && !is_misrouted
-            && !lacks_evidence
+            && matches!(claim, Claim::Write | Claim::Cycle)
             && request.op.is_none_or(|op| self.can_conflict(request, op, faults))
         {
             Some(Waiver::Conflict)
-        } else if self.overlaps_schema_change(request, faults) || has_lost_snapshot() {
+        } else if blames_schema && self.overlaps_schema_change(request, faults)
+            || has_lost_snapshot()
+        {
             Some(Waiver::SchemaChange)
         } else if self.has_impatient_moves
             && migrations().any(|of| of.with_grace().overlaps(during))
@@ -502,7 +591,7 @@ impl ErrorCauses {
         } else if is_disturbed {
             Some(Waiver::Fault)
         } else if can_abort
-            && (self.buggify
+            && (is_injected
                 || self.tight_limit == Some(TightLimit::Rows)
                 || is_flushed && overlaps_write)
         {
@@ -532,6 +621,62 @@ impl ErrorCauses {
             _ => (self.has_several_sets || table_of(op) == Table::Other) && writes_or_locks(op),
         }
     }
+}
+
+/// The cause that a serialization failure or a deadlock gives for itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Claim {
+    /// Another transaction, without a row, a cycle or any other evidence.
+    Nothing,
+    /// A write or a lock of another transaction.
+    Write,
+    /// A cycle of transactions that wait for row or table locks.
+    Cycle,
+    /// A bucket migration.
+    Move,
+    /// A failover, or a snapshot that has become too old.
+    Loss,
+    /// An event such as a schema change or a timeout.
+    Other,
+}
+
+impl Claim {
+    fn of(error: &str) -> Claim {
+        const PHRASES: [(&str, Claim); 11] = [
+            (" of relation \"", Claim::Write),
+            (CYCLE, Claim::Cycle),
+            ("to another replica set", Claim::Move),
+            ("changed while the statement ran", Claim::Write),
+            ("has locked a row that it wrote", Claim::Write),
+            ("their table has changed", Claim::Write),
+            ("the writes flushed", Claim::Write),
+            ("a session that is waiting for this session", Claim::Write),
+            ("with side effects", Claim::Write),
+            ("leader changed or the snapshot", Claim::Loss),
+            ("data that it read was changed", Claim::Nothing),
+        ];
+        let found = PHRASES.iter().find(|(phrase, _)| error.contains(phrase));
+        found.map_or(Claim::Other, |(_, claim)| *claim)
+    }
+}
+
+/// Returns the replica set that the error of `request` names as unavailable, if any.
+fn named_group(request: &RequestRecord) -> Option<GroupId> {
+    let (_, number) = request.error.as_ref()?.split_once(NO_LEADER)?;
+    number.parse().ok().map(GroupId)
+}
+
+/// Returns the bytes that the 53200 `error` says were requested, or 0 if it does not say.
+fn requested_bytes(error: &str) -> u64 {
+    let rest = error.split_once("in use; ").or(error.split_once("needs about "));
+    rest.and_then(|(_, rest)| rest.split(' ').next()?.parse().ok()).unwrap_or(0)
+}
+
+/// Returns whether the request `text` may write or lock a row, or commit such a write.
+fn may_write(text: &str) -> bool {
+    let is_plain_query =
+        text.starts_with("select") && !["(", ";", " for "].iter().any(|part| text.contains(part));
+    !is_plain_query && !matches!(text, "begin" | "begin read only")
 }
 
 fn is_same_transaction(one: &RequestRecord, other: &RequestRecord) -> bool {
@@ -599,6 +744,7 @@ mod tests {
     use crate::workload::{Entry, Outcome, SchemaChange, Transaction};
 
     const SECOND_NS: u64 = 1_000_000_000;
+    const CONFLICT: &str = "40001 A row of relation \"t\" was changed";
     const WRITE: Op = Op::Write { key: 1, value: 2 };
 
     /// Builds a history from (second, operation, outcome) tuples. Each operation takes 1 ms.
@@ -654,7 +800,11 @@ mod tests {
     }
 
     fn after_fault_at(second: u64) -> ErrorCauses {
-        let mut causes = ErrorCauses::default();
+        let mut causes = ErrorCauses {
+            failover_ns: SECOND_NS,
+            grace_ns: 2 * SECOND_NS,
+            ..ErrorCauses::default()
+        };
         causes.disturbances.instance_is_disturbed(second * SECOND_NS, Some(0));
         causes.disturbances.cluster_is_steady((second + 1) * SECOND_NS);
         causes
@@ -662,10 +812,17 @@ mod tests {
 
     #[test]
     fn tight_limit_explains_only_its_own_errors() {
-        let with = |limit| ErrorCauses { tight_limit: Some(limit), ..ErrorCauses::default() };
+        let with = |limit| {
+            let mut causes = ErrorCauses { tight_limit: Some(limit), ..ErrorCauses::default() };
+            causes.disturbances.record_free_memory(0, 0, 0);
+            causes.disturbances.record_free_memory(SECOND_NS, 0, 500);
+            causes
+        };
+        let refused = |bytes| failed(2, WRITE, &format!("53200 9 bytes are in use; {bytes} more"));
+        assert!(accepts(&with(TightLimit::Rows), &[refused(600)]));
+        assert!(!accepts(&with(TightLimit::Rows), &[refused(400)]));
         assert!(!accepts(&ErrorCauses::default(), &[failed(0, WRITE, "53200")]));
         assert!(accepts(&with(TightLimit::Rows), &[failed(0, WRITE, "53200")]));
-        assert!(!accepts(&with(TightLimit::Rows), &[failed(0, Op::BankRead, "53200")]));
         assert!(!accepts(&with(TightLimit::Rows), &[failed(0, WRITE, "40001")]));
         assert!(!accepts(&with(TightLimit::Statement), &[failed(0, WRITE, "57P03")]));
         let unknown = (0, WRITE, Outcome::Info(TIMED_OUT.to_owned()));
@@ -701,17 +858,17 @@ mod tests {
         let one_set = ErrorCauses::default();
         let several = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
         let append = block(Step::Append(1));
-        assert!(accepts(&one_set, &[done(0, append), failed(0, append, "40001")]));
-        assert!(!accepts(&one_set, &[done(0, append), failed(9, append, "40001")]));
-        assert!(!accepts(&one_set, &[done(0, WRITE), failed(0, append, "40001")]));
-        assert!(!accepts(&one_set, &[done(0, append), failed(0, block(Step::ReadAll), "40001")]));
-        assert!(!accepts(&several, &[done(0, append), failed(0, block(Step::Lock(1)), "40001")]));
-        let meets = |op| accepts(&one_set, &[done(0, op), failed(0, Op::BulkBlock, "40001")]);
+        assert!(accepts(&one_set, &[done(0, append), failed(0, append, CONFLICT)]));
+        assert!(!accepts(&one_set, &[done(0, append), failed(9, append, CONFLICT)]));
+        assert!(!accepts(&one_set, &[done(0, WRITE), failed(0, append, CONFLICT)]));
+        assert!(!accepts(&one_set, &[done(0, append), failed(0, block(Step::ReadAll), CONFLICT)]));
+        assert!(!accepts(&several, &[done(0, append), failed(0, block(Step::Lock(1)), CONFLICT)]));
+        let meets = |op| accepts(&one_set, &[done(0, op), failed(0, Op::BulkBlock, CONFLICT)]);
         assert!(meets(Op::BulkUpdate) && !meets(Op::BulkRead) && !meets(WRITE));
         let transfer = Op::Transfer { from: 0, to: 1, amount: 1 };
-        assert!(accepts(&several, &[done(0, transfer), failed(0, transfer, "40001")]));
-        assert!(!accepts(&one_set, &[done(0, transfer), failed(0, transfer, "40001")]));
-        assert!(!accepts(&several, &[done(0, transfer), failed(0, Op::Snapshot, "40001")]));
+        assert!(accepts(&several, &[done(0, transfer), failed(0, transfer, CONFLICT)]));
+        assert!(!accepts(&one_set, &[done(0, transfer), failed(0, transfer, CONFLICT)]));
+        assert!(!accepts(&several, &[done(0, transfer), failed(0, Op::Snapshot, CONFLICT)]));
     }
 
     #[test]
@@ -767,7 +924,10 @@ mod tests {
         };
         let named = "40001 at commit. Key (id)=(1) of relation \"lists\" was changed";
         assert!(is_explained(1, named) && !is_explained(2, named));
-        assert!(!is_explained(1, &format!("40001 at commit. {UNNAMED_CONFLICT}")));
+        for (error, _) in &INVENTED[..2] {
+            assert!(!is_explained(1, error), "{error}");
+        }
+        assert!(!is_explained(1, &format!("40P01 Transaction 1/1{CYCLE}1/2, which waits for it")));
         assert!(is_explained(2, "40001 at commit. The leader changed"));
     }
 
@@ -798,7 +958,8 @@ mod tests {
         let mut causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
         causes.disturbances.buckets_are_moving(10 * SECOND_NS);
         assert!(!accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
-        let misrouted = format!("40001 {}", SqlError::bucket_not_owned().message);
+        let misrouted =
+            format!("40001 {}", basalt_core::base::SqlError::bucket_not_owned().message);
         assert!(!accepts(&causes, &[done(11, WRITE), failed(11, WRITE, &misrouted)]));
         causes.has_impatient_moves = true;
         assert!(accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));

@@ -21,6 +21,7 @@ mod linearizability;
 mod memory;
 mod outcomes;
 mod possible_states;
+mod previous;
 mod private_rows;
 mod raft;
 mod read_committed;

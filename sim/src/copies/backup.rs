@@ -28,11 +28,17 @@ use bytes::Bytes;
 use super::dump::{self, Dump};
 use super::target::Target;
 use super::{Reference, drop_slots, statement};
+use crate::clock::EPOCH_US;
 use crate::workload::feed::{begin_at_slot, send_once};
 use crate::workload::{Problem, SECOND_NS, Session, wire};
 
 /// The SQLSTATE with which a job is ended. It is one that the job does not retry.
 const KILLED: SqlState = SqlState::RaiseException;
+/// The SQLSTATEs with which a job fails if its slot is invalidated or cannot be created.
+const SLOT_LOST: [SqlState; 3] =
+    [SqlState::ObjectNotInPrerequisiteState, SqlState::UndefinedObject, SqlState::DiskFull];
+/// The most by which the stamps may lead the true time, if the clocks are right.
+const CLOCK_ERROR_NS: u64 = SECOND_NS / 2;
 const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: false };
 /// The shared tables. A snapshot does not cover the definition of the view `setting`.
 const SHARED_TABLES: [&str; 5] =
@@ -50,10 +56,10 @@ pub(super) async fn run(
     reference: Reference,
     mut store: Rc<RefCell<FaultyStore>>,
 ) -> Result<(), Problem> {
-    let (rng, may_lose_slot) = (&mut session.rng.fork("jobs"), reference.may_lose_slot);
+    let rng = &mut session.rng.fork("jobs");
     store.borrow_mut().faults = Some(rng.fork("store"));
     let mut source = Source { session, requests_left: 0, problem: None, abandoned: Vec::new() };
-    let (mut snapshots, mut next_mode) = (Vec::new(), Mode::Full);
+    let (mut snapshots, mut marks_ns, mut next_mode) = (Vec::new(), Vec::new(), Mode::Full);
     while source.session.view().healthy_since_ns.is_none() {
         source.requests_left = rng.range(1, 60);
         let mut mode = [Mode::Full, Mode::Continuous(Duration::ZERO), Mode::Incremental]
@@ -65,15 +71,23 @@ pub(super) async fn run(
         }
         let options = Options { mode, starts_over: rng.below(6) == 0 };
         let done = back_up(&mut source, &mut store, options).await;
+        let may_have_lost_slots = source.session.may_have_lost_slots();
         source.check(done.map(drop).or_else(|error| match error.state {
             SqlState::IoError | KILLED => Ok(()),
-            _ if may_lose_slot => Ok(()),
+            state if SLOT_LOST.contains(&state) && may_have_lost_slots => Ok(()),
             _ => Err(error),
         }))?;
         source.session.sleep(rng.below(SECOND_NS / 2)).await?;
         if reference.shared.is_some() && !source.session.is_after_faults() {
             snapshots.extend(source.snapshot().await?);
         }
+        if reference.has_one_wrong_clock {
+            marks_ns.push(source.mark(marks_ns.len()).await?);
+        }
+    }
+    if reference.has_one_wrong_clock {
+        source.session.sleep(2 * CLOCK_ERROR_NS).await?;
+        marks_ns.push(source.mark(marks_ns.len()).await?);
     }
     (source.requests_left, store.borrow_mut().faults) = (u64::MAX, None);
     let (expected, from_ns, newest) = loop {
@@ -90,7 +104,7 @@ pub(super) async fn run(
     source.session.close();
     let backups = source.check(archive::list(&mut store).await)?;
     let continuable = backups.iter().filter(|of| of.origin.is_incremental && of.earliest.is_some());
-    let is_continuable = |id: &String| !may_lose_slot && continuable.clone().any(|of| of.id == *id);
+    let is_continuable = |id: &String| continuable.clone().any(|of| of.id == *id);
     if let Some((id, cause)) = source.abandoned.iter().find(|(id, _)| is_continuable(id)) {
         return Err(Problem::Feed(format!("backup {id} could not be continued: {cause}")));
     }
@@ -101,6 +115,7 @@ pub(super) async fn run(
         check_one_database(objects, &newest.id, &mut target, rng).map_err(Problem::Feed)?;
     }
     check_earlier_state(objects, &reference, &snapshots, rng)
+        .and_then(|()| check_restore_to_time(objects, &marks_ns, rng))
         .and_then(|()| check_damage_is_noticed(objects))
         .map_err(Problem::Feed)
 }
@@ -151,6 +166,30 @@ fn check_earlier_state(
     sometimes!("backup: a restore is compared with a snapshot");
     let rows = Dump::of(&[target.require(&dump::select_rows(SHARED_TABLES.into_iter()))?]);
     snapshot.rows.compare(&rows).map_err(|problem| format!("in {name} as of {until}, {problem}"))
+}
+
+/// Restores to the true time of one of the marks, which were inserted by `marks_ns`. The restore must
+/// have that mark, or else be refused.
+fn check_restore_to_time(
+    store: &mut BTreeMap<String, Bytes>,
+    marks_ns: &[u64],
+    rng: &mut Rng,
+) -> Result<(), String> {
+    if marks_ns.len() < 2 {
+        return Ok(());
+    }
+    let mark = rng.below(marks_ns.len() as u64 - 1) as usize;
+    let until = Timestamp::from_micros(EPOCH_US + (marks_ns[mark] + CLOCK_ERROR_NS) / 1_000);
+    let mut target = Target::start(rng)?;
+    target.cluster.backup_objects.clone_from(store);
+    let options = restore::Options { backup: None, until: Some(until), database: None };
+    match run_blocking(restore::restore(&mut target, store, &options)) {
+        Err(error) if error.state == SqlState::ObjectNotInPrerequisiteState => return Ok(()),
+        done => done.map_err(|error| format!("restoring to {until} fails: {error:?}"))?,
+    };
+    sometimes!("backup: a restore stops at a time after a clock was wrong");
+    let found = target.require(&format!("select id from public.mark where id = {mark}"))?;
+    found.value().map(drop).ok_or(format!("a restore to {until} lacks an earlier transaction"))
 }
 
 fn check_damage_is_noticed(store: &mut BTreeMap<String, Bytes>) -> Result<(), String> {
@@ -230,7 +269,8 @@ struct Source {
     requests_left: u64,
     /// The failure that has ended the job, if it must also end the run.
     problem: Option<Problem>,
-    /// The backups that could not be continued, each with the cause.
+    /// The backups that could not be continued although no slot can have been lost, each with the
+    /// cause.
     abandoned: Vec<(String, String)>,
 }
 
@@ -239,6 +279,16 @@ impl Source {
     fn check<T>(&mut self, done: SqlResult<T>) -> Result<T, Problem> {
         self.problem.take().map_or(Ok(()), Err)?;
         done.map_err(|error| Problem::Feed(format!("a backup fails: {error:?}")))
+    }
+
+    /// Inserts the row `id` into a table of marks, and returns the time at which that is confirmed.
+    async fn mark(&mut self, id: usize) -> Result<u64, Problem> {
+        let insert = format!("insert into public.mark values ({id}) on conflict do nothing");
+        for sql in ["create table if not exists public.mark (id int primary key)", insert.as_str()]
+        {
+            self.session.require(&self.session.request(sql)).await?;
+        }
+        Ok(self.session.now_ns())
     }
 
     /// Tries to read the shared tables in the snapshot of a temporary slot.
@@ -285,7 +335,9 @@ impl environment::Session for Source {
     }
 
     fn report(&mut self, progress: Progress<'_>) {
-        if let Progress::Abandoned { backup, cause } = progress {
+        if let Progress::Abandoned { backup, cause } = progress
+            && !self.session.may_have_lost_slots()
+        {
             self.abandoned.push((backup.to_owned(), cause.to_string()));
         }
     }

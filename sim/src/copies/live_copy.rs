@@ -68,7 +68,7 @@ impl Operator {
         loop {
             let expected = dump::of_source(&mut self.session).await?;
             let from_ns = self.session.now_ns();
-            if !self.catch_up(reference.may_lose_slot).await? {
+            if !self.catch_up().await? {
                 return Ok(());
             }
             // A transaction that its client has abandoned can still commit.
@@ -172,8 +172,8 @@ impl Operator {
     }
 
     /// Waits until the slot has passed the source's current position. Returns `false` if the slot
-    /// has been lost, which only `may_lose_slot` allows.
-    async fn catch_up(&mut self, may_lose_slot: bool) -> Outcome<bool> {
+    /// has been lost through a fault.
+    async fn catch_up(&mut self) -> Outcome<bool> {
         let position = self.ask_source("SELECT pg_current_wal_lsn()").await?;
         let progress = format!(
             "SELECT CASE WHEN wal_status = 'lost' THEN 'lost' WHEN confirmed_flush_lsn >= '{}' \
@@ -187,7 +187,7 @@ impl Operator {
                 self.relay().await?;
             }
             match self.ask_source(&progress).await?.value() {
-                Some("lost") if may_lose_slot => return Ok(false),
+                Some("lost") if self.session.may_have_lost_slots() => return Ok(false),
                 Some("passed") if self.ask_copy(IS_OPEN)?.as_deref() == Some("t") => {
                     return Ok(true);
                 }

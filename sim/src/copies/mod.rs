@@ -22,6 +22,7 @@ use std::rc::Rc;
 use basalt_core::backup::protocol::Request;
 use basalt_core::runtime::Rng;
 
+use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::Plan;
 use crate::workload::feed::history::SharedHistory;
@@ -50,7 +51,9 @@ pub fn clients(
             None => Vec::new(),
         },
         has_one_log: !plan.topology.has_several_sets(),
-        may_lose_slot: plan.may_lose_slots(),
+        has_one_wrong_clock: !plan.has(Feature::Clocks)
+            && !plan.has(Feature::Upgrade)
+            && plan.faults.iter().any(|fault| fault.kind == FaultKind::ClockDaysAhead),
     };
     let mut clients = Vec::new();
     if plan.has(Feature::LiveCopy) {
@@ -103,7 +106,8 @@ struct Reference {
     invariants: Vec<String>,
     /// Whether the source has one replica set. Only then are its commit stamps a serial order.
     has_one_log: bool,
-    may_lose_slot: bool,
+    /// Whether one clock is days ahead for a while, and all others are right.
+    has_one_wrong_clock: bool,
 }
 
 impl Reference {

@@ -43,10 +43,6 @@ impl FaultBudget {
             Damage::None if kind == FaultKind::LateJoin => {
                 self.victims.iter().copied().filter(|node| *node != 0).collect()
             }
-            // The other instances can overrule one wrong clock.
-            Damage::None if kind == FaultKind::ClockDaysAhead => {
-                self.victims.iter().copied().take(1).collect()
-            }
             Damage::None => (0..topology.nodes.len() as u16).collect(),
             Damage::OneCopy => self.victims.clone(),
             Damage::BeyondBudget if self.is_beyond_budget => {

@@ -28,17 +28,12 @@ pub fn migrations(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
 }
 
 /// Generates faults that make the last replica set's worth of instances join late, be expelled, or
-/// both, during a fault phase of `chaos_ms`. Expulsion requires `may_leave`. The replica set
+/// both, during a fault phase of `chaos_ms`. The replica set
 /// receives its share of the buckets when it joins, and is drained before it leaves.
-pub fn joins_or_leaves(
-    topology: &Topology,
-    may_leave: bool,
-    chaos_ms: u64,
-    rng: &mut Rng,
-) -> Vec<Fault> {
+pub fn joins_or_leaves(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let (joins, leaves) = match rng.below(3) {
-        0 if may_leave => (false, true),
-        1 if may_leave => (true, true),
+        0 => (false, true),
+        1 => (true, true),
         _ => (true, false),
     };
     let (all, half_ms) = (topology.nodes.len(), chaos_ms / 2);

@@ -14,6 +14,8 @@ pub enum FaultArea {
     Topology,
     /// Cluster membership, leadership and bucket placement.
     Members,
+    /// The mistakes of an operator.
+    Operator,
     /// The steps of distributed protocols, at which [step faults](super::steps) are aimed.
     Protocol,
 }
@@ -126,11 +128,11 @@ kinds! {
     67 Expel "topology.expel" Members None "an instance is expelled from the cluster";
     68 LateJoin "topology.late-join" Members None "an instance joins the cluster while faults are active";
     69 ProcessMoved "process.new-address" Process None "an instance is killed and restarts at a new address";
-    94 ProcessCopied "process.copied-directory" Process None "a copy of a running instance's disk is started at another address";
-    95 ProcessLostWalEnd "process.lost-wal-end" Process OneCopy "an instance shuts down gracefully, and the end of its WAL is lost";
-    96 ClockDaysAhead "clock.days-ahead" Clock None "the wall clock of one instance is days ahead, and is then corrected";
-    97 ProcessLowMemory "process.low-memory" Process None "an instance runs with a lower memory limit than the other replicas";
-    98 ProcessRolledBack "process.rolled-back" Process OneCopy "a follower restarts from an earlier copy of its disk";
+    94 ProcessCopied "operator.copied-directory" Operator None "a copy of a running instance's disk is started at another address";
+    95 ProcessLostWalEnd "operator.lost-wal-end" Operator OneCopy "an instance shuts down gracefully, and the end of its WAL is lost";
+    96 ClockDaysAhead "operator.clock-days-ahead" Operator None "the wall clock of one instance is days ahead, and is then corrected";
+    97 ProcessLowMemory "operator.low-memory" Operator None "an instance runs with a lower memory limit than the other replicas";
+    98 ProcessRolledBack "operator.rolled-back" Operator OneCopy "a follower restarts from an earlier copy of its disk";
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
@@ -157,6 +159,7 @@ impl FaultKind {
                 ProcessKill
                     | ProcessMoved
                     | ProcessLowMemory
+                    | ClockDaysAhead
                     | ProcessPause
                     | ProcessSlow
                     | ProcessWiped
@@ -170,10 +173,18 @@ impl FaultKind {
     pub fn may_cause_errors(self) -> bool {
         use FaultKind::*;
         // No guarantee depends on wall clocks.
-        let is_harmless =
-            matches!(self, NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets | ProcessCopied)
-                || self.area() == FaultArea::Clock && self != MonoJump;
+        let is_harmless = matches!(
+            self,
+            NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets | ProcessCopied | ClockDaysAhead
+        ) || self.area() == FaultArea::Clock && self != MonoJump;
         !is_harmless && self.area() != FaultArea::Protocol
+    }
+
+    /// Returns whether the fault can make an instance take a running peer for unreachable.
+    pub fn may_cut_links(self) -> bool {
+        use FaultKind::*;
+        let is_mild = matches!(self, NetReorder | NetDuplicate | NetLateReplay);
+        self.area() == FaultArea::Network && !is_mild || self == DcCut
     }
 
     /// Returns whether the fault includes a power failure, which can lose unsynced writes.

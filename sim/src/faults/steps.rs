@@ -11,13 +11,16 @@
 //!                                        step.pause      the target stops for a while
 //!                                        step.power-loss the target loses its unsynced writes
 //! ```
+//!
+//! A *chained* fault waits for an election or a restart instead, and so strikes the recovery from an
+//! earlier fault.
 
 use basalt_core::runtime::Rng;
 
 use super::FaultKind;
 use crate::plan::{Fault, Topology};
 
-/// A kind of request between instances.
+/// A kind of request between instances, or a step of the recovery from a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProtocolStep {
     /// A statement that is forwarded to a leader.
@@ -47,11 +50,16 @@ pub enum ProtocolStep {
     PinSnapshot,
     /// The request to the ring to commit a schema change.
     CommitSchema,
+    /// The turn in which an instance becomes a leader. It counts as the callee, and another member
+    /// of its replica set as the caller.
+    Election,
+    /// The turn in which a restarted instance has recovered its groups, with the same roles.
+    Restart,
 }
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    const ALL: [ProtocolStep; 16] = {
+    const ALL: [ProtocolStep; 18] = {
         use ProtocolStep::*;
         [
             Statement,
@@ -70,6 +78,8 @@ impl ProtocolStep {
             Schema,
             PinSnapshot,
             CommitSchema,
+            Election,
+            Restart,
         ]
     };
     /// The steps of a transaction on one replica set.
@@ -226,6 +236,30 @@ pub fn short_delays(steps: &[ProtocolStep], chaos_ms: u64, rng: &mut Rng) -> Vec
         trigger.fault(FaultKind::StepDelay, at_ms, for_ms)
     };
     (0..chaos_ms).step_by(SHORT_DELAY_GAP_MS).map(delay).collect()
+}
+
+/// Generates chains of two or three faults, about `gap_ms` apart. The first deposes or restarts an
+/// instance, and each other one waits for the next election or restart.
+pub fn chains(topology: &Topology, chaos_ms: u64, gap_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+    let (mut faults, mut at_ms) = (Vec::new(), rng.below(gap_ms / 2));
+    while at_ms < chaos_ms {
+        let isolates = topology.replica_set_size() > 1 && rng.below(2) == 0;
+        let kind = if isolates { FaultKind::NetIsolateLeader } else { FaultKind::ProcessKill };
+        let node = rng.below(topology.nodes.len() as u64) as u16;
+        let first = Fault::new(kind, at_ms, rng.range(20, gap_ms / 2), &[node]);
+        faults.push(Fault { amount: rng.range(1, 3), ..first });
+        let steps = [ProtocolStep::Election, ProtocolStep::Restart];
+        for _ in 0..rng.range(1, 2) {
+            let kind = match choose_kind(topology, rng) {
+                FaultKind::StepDelay => FaultKind::StepPowerLoss,
+                kind => kind,
+            };
+            let trigger = StepTrigger::generate(&steps[..if isolates { 1 } else { 2 }], rng);
+            faults.push(trigger.fault(kind, at_ms, rng.range(20, 250)));
+        }
+        at_ms += rng.range(gap_ms / 2, gap_ms * 3 / 2);
+    }
+    faults
 }
 
 /// Picks a kind of step fault that can have an effect on `topology`.

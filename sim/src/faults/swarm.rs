@@ -24,8 +24,6 @@ pub struct SwarmConfig<'a> {
 const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::PermanentLoss,
     FaultKind::ProcessMoved,
-    FaultKind::ProcessLowMemory,
-    FaultKind::ProcessRolledBack,
     FaultKind::HandOver,
     FaultKind::MoveBuckets,
     FaultKind::QuorumLoss,
@@ -120,12 +118,7 @@ fn delay_incoming(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fa
 /// exceed the fault budget.
 fn remove_repeats(faults: &mut Vec<Fault>) {
     let mut done = Vec::new();
-    let once = [
-        FaultKind::ProcessWiped,
-        FaultKind::ProcessLostWalEnd,
-        FaultKind::Expel,
-        FaultKind::LateJoin,
-    ];
+    let once = [FaultKind::ProcessWiped, FaultKind::Expel, FaultKind::LateJoin];
     for fault in faults.iter_mut().filter(|fault| once.contains(&fault.kind)) {
         fault.nodes.retain(|node| !done.contains(&(fault.kind, *node)));
         done.extend(fault.nodes.iter().map(|node| (fault.kind, *node)));
@@ -281,7 +274,6 @@ fn duration_ms(kind: FaultKind, rng: &mut Rng) -> u64 {
         }
         FaultKind::NetClog | FaultKind::NetSwizzle => (50, 2_000),
         FaultKind::NetDuplicate | FaultKind::NetLateReplay => (500, 8_000),
-        FaultKind::ProcessCopied => (1_000, 12_000),
         _ => (50, 4_000),
     };
     if rng.below(3) == 0 { rng.range(low, high) } else { rng.range(low, low + (high - low) / 4) }
@@ -290,7 +282,6 @@ fn duration_ms(kind: FaultKind, rng: &mut Rng) -> u64 {
 /// Picks a random [`Fault::amount`], whose meaning depends on `kind`:
 ///
 /// - parts per million for probabilities, microseconds for times, and a factor for slowdowns;
-/// - days for `ClockDaysAhead`;
 /// - bytes per second for `NetBandwidth`;
 /// - parts per million offset by 500 for `ClockDrift`, so that 500 means no drift;
 /// - a count for `DiskBitRot`, `ProcessKillIo` and `ProcessKillRecovery`;
@@ -319,7 +310,6 @@ fn amount(kind: FaultKind, rng: &mut Rng) -> u64 {
         ClockDrift => (1, 1_000),
         ClockStepForward | ClockStepBack | ClockStrobe => (1_000, 5_000_000),
         ClockSkew => (10_000_000, 36_000_000_000),
-        ClockDaysAhead => (10, 30),
         MonoJump => (100_000, 5_000_000),
         _ => (1, 1_000_000),
     };

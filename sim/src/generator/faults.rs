@@ -2,19 +2,21 @@
 
 use basalt_core::runtime::Rng;
 
-use super::arbiter;
 use super::limits::SMALL_FILES;
+use super::{arbiter, mistakes};
 use crate::faults::budget::shuffle;
 use crate::faults::steps::{self, ProtocolStep, StepSchedule};
 use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::feature::Feature::*;
-use crate::plan::{ClientPlan, Fault, Limit, NodeTier, Plan, ServerTimeouts, Topology};
+use crate::plan::{ClientPlan, Fault, NodeTier, Plan, ServerTimeouts, Topology};
 use crate::workload::{Op, generate_probe};
 
 /// The average interval between step faults.
 const STEP_GAP_MS: u64 = 350;
+/// The average interval between chains of faults.
+const CHAIN_GAP_MS: u64 = 900;
 /// The maximum interval between requests to migrate buckets.
 const MIGRATION_GAP_MS: u64 = 150;
 /// The duration of the fault phase with a slow link, whose cycle takes about a second.
@@ -27,8 +29,6 @@ const PROBES: u16 = 4;
 /// instance at a new address does not replace its former identity, so the cluster would wait for
 /// that identity forever.
 const NEW_ADDRESS_EVERY: u64 = 5;
-/// In one in this many runs that have only process faults, a data directory is rolled back instead.
-const ROLLBACK_EVERY: u64 = 3;
 /// The faults that have an effect only during WAL segment rotation or a snapshot write. Plans with
 /// these faults use small files, so that both happen often.
 const NEED_SMALL_FILES: &[FaultKind] = &[
@@ -55,11 +55,9 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
             Processes => random(&[FaultArea::Process]),
             Sites => random(&[FaultArea::Topology]),
             Membership if !plan.has(Sharded) => random(&[FaultArea::Members]),
-            Membership => {
-                // The remaining replica sets must be able to hold the rows of one that leaves.
-                let may_leave = !plan.limits.contains_key(&Limit::MemoryBytes);
-                cross_shard::joins_or_leaves(&plan.topology, may_leave, chaos_ms, rng)
-            }
+            Membership => cross_shard::joins_or_leaves(&plan.topology, chaos_ms, rng),
+            Mistakes => mistakes::generate(plan, budget, rng).into_iter().collect(),
+            Chains => steps::chains(&plan.topology, chaos_ms, gap_ms(plan, CHAIN_GAP_MS), rng),
             Failovers => failover_faults(plan, rng),
             Steps => step_faults(plan, rng),
             Delays => steps::short_delays(&steps_of(plan), chaos_ms, rng),
@@ -110,34 +108,16 @@ fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
             fault.kind = FaultKind::ProcessMoved;
         }
     }
-    let may_lose_replica = plan.topology.replication_factor >= 3 && !plan.has(Upgrade);
-    if plan.has(Processes) && may_lose_replica && !plan.has(Membership) {
-        add_operator_mistake(plan, keeps_members, rng);
-    }
-}
-
-/// Gives one replica a lower memory limit if memory is tight, or else may roll one back.
-fn add_operator_mistake(plan: &mut Plan, keeps_members: bool, rng: &mut Rng) {
-    let nodes = [rng.below(plan.topology.nodes.len() as u64) as u16];
-    if plan.limits.contains_key(&Limit::MemoryBytes) && keeps_members {
-        // A later restart finds rows that may exceed the new limit.
-        let at_ms = if plan.seed.is_multiple_of(2) { 0 } else { plan.chaos_ms / 2 };
-        let fault = Fault::new(FaultKind::ProcessLowMemory, at_ms, plan.chaos_ms - at_ms, &nodes);
-        plan.faults.insert(0, Fault { amount: rng.range(20, 70), ..fault });
-    } else if plan.faults.iter().all(|fault| fault.kind.area() == FaultArea::Process)
-        && plan.is_one_plain_set()
-        && ![Permanent, PartialHealing, BeyondBudget].iter().any(|feature| plan.has(*feature))
-        && rng.below(ROLLBACK_EVERY) == 0
-    {
-        // A change of leader before the rollback is noticed could lose commits, so no other fault
-        // may happen.
-        let for_ms = rng.range(50, (plan.chaos_ms / 2).max(50));
-        plan.faults = vec![Fault::new(FaultKind::ProcessRolledBack, 0, for_ms, &nodes)];
-    }
 }
 
 fn gap_ms(plan: &Plan, dense_gap_ms: u64) -> u64 {
     if plan.is_dense() { dense_gap_ms } else { dense_gap_ms * PACED_GAP_FACTOR }
+}
+
+/// Returns whether `plan` can afford the dead voter that a damaged instance leaves behind.
+pub(super) fn has_budget_for_damage(plan: &Plan) -> bool {
+    let changes_sets = plan.has(Membership) && plan.has(Sharded);
+    !plan.has(Permanent) && !plan.has(RedundantWrites) && !changes_sets
 }
 
 /// Generates faults of some of the kinds in `areas`, at random times.
@@ -151,11 +131,7 @@ fn random_faults(
     if plan.has(BeyondBudget) && rng.below(4) == 0 {
         allowed.extend(FaultKind::ALL.iter().filter(|kind| kind.damage() == Damage::BeyondBudget));
     }
-    // A damaged instance leaves a dead voter behind, for which these plans have no budget left.
-    let is_budget_spent = plan.has(Permanent)
-        || plan.has(RedundantWrites)
-        || plan.has(Membership) && plan.has(Sharded);
-    allowed.retain(|kind| kind.damage() == Damage::None || !is_budget_spent);
+    allowed.retain(|kind| kind.damage() == Damage::None || has_budget_for_damage(plan));
     let config = swarm::SwarmConfig {
         allowed: &allowed,
         chaos_ms: plan.chaos_ms,

@@ -104,7 +104,7 @@ pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
             let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
             vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own]
         } else {
-            let changes_schema = rng.below(2) == 0;
+            let changes_schema = !plan.has_light_feed() && rng.below(2) == 0;
             WRITES
                 .iter()
                 .chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema))

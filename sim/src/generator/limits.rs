@@ -65,7 +65,7 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
             }
             Feature::QuerySpills => (Limit::SpillBytes, (2 << (10 + rng.below(5))).max(rows * 16)),
             Feature::SlowCpu => (Limit::TimesSlower, rng.range(2, 6)),
-            Feature::TightLimit => generate_tight_limit(&plan.clients, rng),
+            Feature::TightLimit => generate_tight_limit(plan, rng),
             Feature::Interruptions if !cancels => (Limit::TimeoutMs, rng.range(20, 2_000)),
             _ => continue,
         };
@@ -195,8 +195,11 @@ fn scale_snapshot_limits(limits: &mut LimitOverrides, rows: u64) {
 
 /// Generates one low resource limit as (name, bytes): for row memory, unreplicated writes, message
 /// size or statement memory. The limit is always high enough for setup to succeed.
-fn generate_tight_limit(clients: &[ClientPlan], rng: &mut Rng) -> (Limit, u64) {
-    let name = *rng.choose(&TIGHT_LIMITS).expect("the list is not empty");
+fn generate_tight_limit(plan: &Plan, rng: &mut Rng) -> (Limit, u64) {
+    // The operator's commands and mistakes concern the memory for rows, which is the first limit.
+    let has_operator = plan.has(Feature::Mistakes) || plan.has(Feature::Membership);
+    let names = &TIGHT_LIMITS[..if has_operator { 1 } else { TIGHT_LIMITS.len() }];
+    let (name, clients) = (*rng.choose(names).expect("the list is not empty"), &plan.clients);
     let limit = match name {
         Limit::MemoryBytes => {
             let ops = clients.iter().flat_map(|client| &client.ops);

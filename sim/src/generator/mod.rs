@@ -15,6 +15,7 @@ mod features;
 mod feed;
 mod follower_reads;
 mod limits;
+mod mistakes;
 mod topology;
 mod workloads;
 

@@ -18,6 +18,8 @@ use crate::plan::Plan;
 use crate::workload::{Client, Interruption, Problem, SECOND_NS, Session};
 
 const WORKERS: u64 = 4;
+/// The most requests of the only worker of a [light feed](Plan::has_light_feed).
+const LIGHT_REQUESTS: u64 = 60;
 /// The interval at which invariants are evaluated.
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
 /// The time within which an eventual condition must hold.
@@ -49,10 +51,16 @@ pub fn installer(plan: &Plan, spec: &SimulationSpec, rng: Rng) -> Client {
 /// Returns the clients of the fault phase.
 pub fn workload(plan: &Plan, spec: &SimulationSpec, rng: &Rng) -> Vec<Client> {
     let spec = &Rc::new(spec.clone());
+    let is_light = spec.plugin.is_empty() && plan.has_light_feed();
     let worker = |number| {
-        client(plan, spec, rng.fork(&format!("worker/{number}")), move |tester| tester.work(number))
+        client(plan, spec, rng.fork(&format!("worker/{number}")), move |mut tester| {
+            if is_light {
+                tester.session.think_ns = plan.chaos_ms * 1_000_000 / LIGHT_REQUESTS;
+            }
+            tester.work(number)
+        })
     };
-    let mut clients: Vec<_> = (1..=WORKERS).map(worker).collect();
+    let mut clients: Vec<_> = (1..=if is_light { 1 } else { WORKERS }).map(worker).collect();
     clients.push(client(plan, spec, rng.fork("checker"), Tester::check));
     clients.push(client(plan, spec, rng.fork("operator"), |tester| {
         tester.operate(plan.chaos_ms * 1_000_000)

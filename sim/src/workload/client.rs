@@ -67,6 +67,8 @@ pub struct ClusterView {
     pub is_quiet: bool,
     /// Whether exactly one replica set is down, and the others have had time to notice.
     pub is_outage: bool,
+    /// Whether a fault has had an effect that can invalidate replication slots.
+    pub may_have_lost_slots: bool,
     /// The number of operations that a worker may still start, or `None` if there is no limit yet.
     pub operations_left: Option<usize>,
 }

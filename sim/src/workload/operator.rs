@@ -1,5 +1,5 @@
-//! An operator who requests checkpoints and limits the rate of copies during the faults. The
-//! statements may fail as others do. The other clients' checks show that they harm nothing.
+//! An operator who reads views, requests checkpoints and limits the rate of copies during the
+//! faults. The statements may fail as others do. The other clients' checks show that they harm nothing.
 
 use basalt_core::pgwire::client::{self, ClientEvent, Login};
 use basalt_core::runtime::Rng;
@@ -8,7 +8,9 @@ use super::{Client, Problem, SECOND_NS, Session};
 use crate::feature::Feature;
 use crate::plan::Plan;
 
-const STATEMENTS: [&str; 4] = [
+const STATEMENTS: [&str; 6] = [
+    "SELECT * FROM basalt_stat_in_doubt; SELECT * FROM pg_stat_progress_rebalance",
+    "SELECT * FROM pg_locks; SELECT * FROM pg_stat_activity",
     "CHECKPOINT",
     "CHECKPOINT",
     "ALTER SYSTEM SET copy_rate_limit = 1",

@@ -28,6 +28,11 @@ const HEALTHY_REPLY_TIMEOUT_NS: u64 = 120 * SECOND_NS;
 /// How long a healthy cluster may keep failing the same request, while it still rebalances buckets
 /// or other clients change the catalog.
 const HEALTHY_RETRIES_NS: u64 = 30 * SECOND_NS;
+/// The SQLSTATEs or classes that an earlier attempt can cause while it is still running, or a plugin's
+/// callback that has no leader: an object exists already, does not exist yet, is in use or is not
+/// ready, or memory is short.
+const UNSETTLED_SQLSTATES: [&str; 12] =
+    ["23505", "38", "39", "3D", "3F", "42704", "4271", "42723", "42P0", "53", "55", "P0"];
 /// The interval at which a waiting client looks at the state of the cluster.
 const WATCH_NS: u64 = SECOND_NS / 4;
 
@@ -156,6 +161,10 @@ impl Session {
 
     pub fn is_after_faults(&self) -> bool {
         self.link.borrow().view.is_after_faults
+    }
+
+    pub fn may_have_lost_slots(&self) -> bool {
+        self.link.borrow().view.may_have_lost_slots
     }
 
     pub fn is_connected(&self) -> bool {
@@ -297,6 +306,7 @@ impl Session {
         let node = self.nodes.choose(&self.view().reachable).copied().unwrap_or_default();
         self.act(ClientAction::Http { node, number: self.awaited_http, message });
         let (deadline_ns, mut response) = (self.set_timer(self.reply_timeout_ns), None);
+        self.set_wait(Some(Wait { since_ns: self.now_ns(), op: None }));
         while response.is_none()
             && let Some(input) = self.input(deadline_ns).await
         {
@@ -307,6 +317,7 @@ impl Session {
             }
         }
         self.awaited_http += 1;
+        self.set_wait(None);
         Ok(response)
     }
 
@@ -575,10 +586,9 @@ impl Session {
 
     /// Sends `request`, which must be safe to repeat, until it succeeds, and returns the reply.
     ///
-    /// Other errors than transient ones are retried too, because an earlier attempt can still be
-    /// creating the same object. An internal error, a syntax error or a data exception is final.
+    /// The errors of `UNSETTLED_SQLSTATES` are retried too, and any other one is final.
     pub async fn require(&mut self, request: &Request) -> Result<Reply, Problem> {
-        let is_final = |state: &str| ["XX", "42601", "22"].iter().any(|of| state.starts_with(of));
+        let is_final = |state: &str| !UNSETTLED_SQLSTATES.iter().any(|of| state.starts_with(of));
         let mut retries = Retries::default();
         loop {
             match self.insist(request.clone()).await? {

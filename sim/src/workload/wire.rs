@@ -160,14 +160,17 @@ pub const DEGRADED: &str = "while degraded_writes is off";
 /// The message of a failure that the simulated object store injects.
 pub const STORE_FAILURE: &str = "injected failure of the object store";
 
-/// Appends the evidence for a serialization failure to its message, which is all that histories
+/// Appends the evidence for a conflict or a lack of memory to its message, which is all that histories
 /// keep of an error. `sql` is the statement that `reply` answers. A refusal by a degraded replica
 /// set becomes 57P03, because it is transient, unlike the other errors with its SQLSTATE.
 pub fn annotate(reply: &mut client::Reply, sql: &str) {
     if let Some(error) = reply.error.as_mut().filter(|error| error.message().ends_with(DEGRADED)) {
         error.fields.insert(b'C', "57P03".to_owned());
     }
-    let Some(error) = reply.error.as_mut().filter(|error| error.code() == "40001") else { return };
+    let needs_evidence = |code: &str| ["40001", "40P01", "53200"].contains(&code);
+    let Some(error) = reply.error.as_mut().filter(|error| needs_evidence(error.code())) else {
+        return;
+    };
     let place = if sql.eq_ignore_ascii_case("commit") { AT_COMMIT } else { "" };
     let message = format!(
         "{}{place}. {}",

@@ -161,6 +161,7 @@ impl World<'_> {
         let is_outage = self.is_outage();
         let mut reachable = self.reachable();
         reachable.retain(|node| !is_outage || self.hosts[usize::from(*node)].is_running());
+        reachable.retain(|node| !self.is_out_of_memory(*node));
         // An instance that has been expelled is no longer needed for a healthy cluster.
         let is_complete = self.plan.has_sessions() && self.plan.has(Feature::Membership);
         let healthy_ns =
@@ -175,6 +176,10 @@ impl World<'_> {
             is_quiet: healthy_ns.is_some_and(|_| self.now_ns >= self.network.last_replay_ns)
                 && self.clients().all(|(_, client)| client.is_done() || client.workload.is_copy()),
             is_outage,
+            // A replica set discards its changes when its disk is full, and a recovery cannot tell
+            // whether it has lost any.
+            may_have_lost_slots: self.has_filled_disk
+                || self.coverage.count(FaultKind::QuorumLoss) > 0,
             operations_left: self.recovery.operations_left,
         }
     }

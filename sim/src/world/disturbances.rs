@@ -50,6 +50,13 @@ impl World<'_> {
         }
     }
 
+    /// Records that `host`, its leadership or a link to it has come or gone.
+    pub(super) fn observe_change(&mut self, host: u16) {
+        if self.expects_disturbances() {
+            self.disturbances.record_change(self.now_ns, host);
+        }
+    }
+
     fn expects_disturbances(&self) -> bool {
         self.phase != Phase::Setup && !self.plan.faults.is_empty()
     }

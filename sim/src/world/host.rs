@@ -48,10 +48,8 @@ pub struct Host {
     pub expulsion: Option<Body>,
     /// The disk image saved at the start of a `process.old-image` fault.
     pub saved_image: Option<DiskImage>,
-    /// The record of the previous shutdown, if the WAL is to lose its end after the next one.
+    /// The record of a shutdown that the latest process has found when it started.
     pub earlier_shutdown: Option<Vec<u8>>,
-    /// The ID whose WAL has lost its end, and which must therefore not be used again.
-    pub forbidden_member: Option<InstanceId>,
     /// Whether a fault has damaged the durable data, in which case the instance may refuse to
     /// start.
     pub is_damaged: bool,
@@ -139,7 +137,6 @@ impl Host {
             expulsion: None,
             saved_image: None,
             earlier_shutdown: None,
-            forbidden_member: None,
             is_damaged: false,
             degraded_group: None,
             views: Vec::new(),

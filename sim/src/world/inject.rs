@@ -4,16 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, Term};
-use basalt_core::message::{Body, RequestKind, ShardRequest};
-use basalt_core::runtime::{Event, StopReason};
+use basalt_core::message::{RequestKind, ShardRequest};
+use basalt_core::runtime::Event;
 use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::storage::wal::WAL_DIR;
 
 use super::power_loss::{is_deferred_power_failure, power_loss_for};
 use super::{SimEvent, World};
-use crate::clock::DAY_US;
 use crate::disk::DiskFaults;
-use crate::faults::cross_shard::WHOLE_SET;
 use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::node::GroupView;
 use crate::plan::{Fault, Limit};
@@ -216,11 +214,6 @@ impl World<'_> {
             FaultKind::ClockSmear => {
                 machine.clock.set_wall_rate(now_ns, signed(fault.amount) % 500)
             }
-            FaultKind::ClockDaysAhead => {
-                machine.clock.step_wall(now_ns, fault.amount as i64 * DAY_US)
-            }
-            FaultKind::ProcessCopied => self.start_duplicate(node, fault),
-            FaultKind::ProcessLostWalEnd => self.stop_before_wal_loss(node),
             FaultKind::MonoJump => machine.clock.step_mono(now_ns, fault.amount),
             FaultKind::ProcessPause => machine.paused += 1,
             FaultKind::ProcessSlow => machine.cpu_factor = fault.amount,
@@ -247,10 +240,9 @@ impl World<'_> {
                 self.boot(node);
                 self.arm_power_trigger(node, index, fault);
             }
-            FaultKind::ProcessLowMemory => self.lower_memory(node, fault.amount),
-            FaultKind::ProcessOldImage | FaultKind::ProcessRolledBack => {
-                machine.saved_image = Some(machine.disk.image())
-            }
+            kind if kind.area() == FaultArea::Operator => self.make_mistake(node, fault),
+            FaultKind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
+            FaultKind::DiskFull => self.has_filled_disk = true,
             FaultKind::ProcessWiped | FaultKind::QuorumLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);
@@ -285,10 +277,6 @@ impl World<'_> {
                 machine.clock.set_wall_rate(now_ns, 0)
             }
             FaultKind::ClockStrobe => machine.clock.set_strobe(0, 1),
-            FaultKind::ClockDaysAhead => {
-                machine.clock.step_wall(now_ns, -(fault.amount as i64) * DAY_US)
-            }
-            FaultKind::ProcessCopied => self.duplicate = None,
             FaultKind::ProcessPause => self.resume(node),
             FaultKind::ProcessSlow => machine.cpu_factor = 1,
             FaultKind::ProcessKillIo | FaultKind::ProcessKillRecovery => {
@@ -299,29 +287,12 @@ impl World<'_> {
                 self.kill(node, Some(power_loss_for(fault)));
                 self.boot(node);
             }
-            FaultKind::ProcessLowMemory => {
-                machine.config.limits.clone_from(&self.plan.limits);
-                self.kill_and_restart(node);
-            }
-            // Only a leader that has seen the lost acknowledgments can notice a rollback.
-            FaultKind::ProcessRolledBack if machine.views.iter().any(|view| view.is_leader) => {}
-            FaultKind::ProcessOldImage | FaultKind::ProcessRolledBack => {
-                self.kill(node, None);
-                let machine = &mut self.hosts[usize::from(node)];
-                if let Some(image) = machine.saved_image.take() {
-                    self.coverage.record(fault.kind);
-                    machine.disk.restore(image);
-                    for member in &machine.last_members {
-                        self.monitor.record_rollback(*member);
-                    }
-                }
-                self.boot(node);
-            }
+            FaultKind::ProcessOldImage => self.restore_image(node, fault.kind),
+            kind if kind.area() == FaultArea::Operator => self.correct_mistake(node, fault),
             FaultKind::ProcessWiped
             | FaultKind::QuorumLoss
             | FaultKind::ProcessKill
             | FaultKind::ProcessMoved
-            | FaultKind::ProcessLostWalEnd
             | FaultKind::ProcessStop => {
                 self.power_on(node);
             }
@@ -336,16 +307,21 @@ impl World<'_> {
         self.schedule_wake(node, now_ns);
     }
 
-    /// Restarts `node` with `percent` of its memory limit, which may be too little for its rows.
-    fn lower_memory(&mut self, node: u16, percent: u64) {
+    /// Restarts `node` from the image of its disk that a fault of `kind` has saved.
+    pub(super) fn restore_image(&mut self, node: u16, kind: FaultKind) {
+        self.kill(node, None);
         let machine = &mut self.hosts[usize::from(node)];
-        let Some(process) = &machine.process else { return };
-        let limit = process.node.instance.memory_view().limit * percent / 100;
-        machine.config.limits.insert(Limit::MemoryBytes, limit);
-        self.kill_and_restart(node);
+        if let Some(image) = machine.saved_image.take() {
+            self.coverage.record(kind);
+            machine.disk.restore(image);
+            for member in &machine.last_members {
+                self.monitor.record_rollback(*member);
+            }
+        }
+        self.boot(node);
     }
 
-    fn kill_and_restart(&mut self, node: u16) {
+    pub(super) fn kill_and_restart(&mut self, node: u16) {
         self.kill(node, None);
         self.boot(node);
     }
@@ -355,7 +331,7 @@ impl World<'_> {
         self.schedule_turn(node);
     }
 
-    fn power_on(&mut self, node: u16) {
+    pub(super) fn power_on(&mut self, node: u16) {
         self.hosts[usize::from(node)].held_down -= 1;
         self.boot(node);
     }
@@ -370,42 +346,6 @@ impl World<'_> {
                 self.log(format!("bit rot on n{}: {location}", node + 1));
             }
         }
-    }
-
-    /// Sends the operator command that expels `victim` to another running instance.
-    fn expel(&mut self, victim: u16) {
-        let machine = &mut self.hosts[usize::from(victim)];
-        if let Some(process) = &machine.process {
-            machine.expulsion = process.node.expulsion().or(machine.expulsion.take());
-        }
-        // Give the victim a peer list, because the cluster will stop contacting it and it must ask
-        // its peers to learn that it was expelled.
-        machine.config.may_bootstrap = false;
-        let of_instance = machine.expulsion.clone();
-        let expulsion = self.replicaset_expulsion(victim).or(of_instance);
-        let others = (0..self.hosts.len() as u16)
-            .filter(|host| *host != victim && self.hosts[usize::from(*host)].is_running());
-        let others: Vec<u16> = others.collect();
-        let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
-        self.command(*through, |_| expulsion);
-    }
-
-    /// Returns the message that expels the whole replica set of `victim`, if the plan asks for that
-    /// and the replica set consists of exactly the instances to be expelled.
-    fn replicaset_expulsion(&self, victim: u16) -> Option<Body> {
-        let set_of = |host: u16| {
-            let mut groups = self.hosts[usize::from(host)].views.iter().map(|view| view.group);
-            groups.find(|group| *group != GroupId::RING)
-        };
-        let is_of_set =
-            |fault: &&Fault| (fault.kind, fault.amount) == (FaultKind::Expel, WHOLE_SET);
-        let faults = self.plan.faults.iter().filter(is_of_set);
-        let victims: Vec<u16> = faults.flat_map(|fault| fault.nodes.clone()).collect();
-        let set = set_of(victim)?;
-        let is_whole = victims.len() == self.plan.topology.replica_set_size()
-            && victims.iter().all(|host| set_of(*host) == Some(set));
-        let process = self.hosts[usize::from(victim)].process.as_ref()?;
-        process.node.replicaset_expulsion().filter(|_| is_whole)
     }
 
     /// Asks the leader that `fault` targets to transfer leadership to `to`, as the governor would.
@@ -453,37 +393,5 @@ impl World<'_> {
         self.migration_destinations.insert(*to);
         self.coverage.record(fault.kind);
         self.command(leader, |_| Some(body));
-    }
-
-    /// Repeats the expel command for every victim that has not yet stopped, as an operator would.
-    pub(super) fn retry_expulsions(&mut self) {
-        let expelling =
-            self.active_faults.iter().filter(|(_, fault, _)| fault.kind == FaultKind::Expel);
-        let victims: Vec<u16> = expelling.flat_map(|(_, fault, _)| fault.nodes.clone()).collect();
-        for victim in victims {
-            if !self.is_expelled(victim) {
-                self.expel(victim);
-            }
-        }
-    }
-
-    /// Plans and applies a recovery through some instance, as an operator would, for as long as an
-    /// instance that lost its disk cannot rejoin.
-    pub(super) fn retry_recovery(&mut self) {
-        let mut losses =
-            self.plan.faults.iter().filter(|fault| fault.kind == FaultKind::QuorumLoss);
-        let is_outside = |node: &u16| {
-            let host = &self.hosts[usize::from(*node)];
-            host.is_damaged && host.is_running() && host.views.is_empty()
-        };
-        let Some(fault) = losses.find(|fault| fault.nodes.iter().any(is_outside)) else {
-            return;
-        };
-        self.command(fault.peers[0], |node| Some(node.recovery_step()));
-    }
-
-    /// Returns whether the instance has stopped because it was expelled.
-    pub(super) fn is_expelled(&self, host: u16) -> bool {
-        self.hosts[usize::from(host)].stopped == Some(StopReason::Expelled)
     }
 }

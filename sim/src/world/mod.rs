@@ -15,20 +15,17 @@
 
 mod clients;
 mod connections;
-mod controls;
 mod disturbances;
-mod duplicate;
 mod healing;
 mod host;
 mod inject;
-mod lost_wal_end;
+pub mod operator;
 mod phases;
 mod plugin_clients;
 mod power_loss;
 mod processes;
 mod shadow;
 mod spans;
-mod stamps;
 mod step_faults;
 mod turns;
 mod upgrades;
@@ -190,7 +187,7 @@ pub struct World<'a> {
     checkpoints: Vec<u64>,
     recorder: Option<Recorder<'a>>,
     hosts: Vec<Host>,
-    duplicate: Option<duplicate::Duplicate>,
+    operator: operator::Operator,
     by_address: Addresses,
     network: Network,
     effects: Effects<Msg>,
@@ -218,6 +215,8 @@ pub struct World<'a> {
     armed_steps: Vec<ArmedStep>,
     watched_calls: Vec<WatchedCall>,
     disturbances: Disturbances,
+    /// Whether a fault has filled a disk.
+    has_filled_disk: bool,
     /// The highest commit index of each group at the last periodic state check.
     sampled_commits: BTreeMap<GroupId, LogIndex>,
     /// The value of [`Plan::is_dense`], which every turn needs.
@@ -321,7 +320,8 @@ impl<'a> World<'a> {
             trace: Trace::new(),
             checkpoints: Vec::new(),
             recorder,
-            duplicate: None,
+            operator: operator::Operator::default(),
+            has_filled_disk: false,
             by_address,
             effects: Vec::new(),
             encoded: Vec::new(),
@@ -440,14 +440,9 @@ impl<'a> World<'a> {
             }
         }
         self.take_failure();
-        self.check_stamps();
-        self.check_lost_wal_ends();
         self.shadow_when_due();
-        self.retry_expulsions();
-        self.retry_recovery();
         self.try_finalization();
-        self.control_when_due();
-        self.check_moves_by_load();
+        self.operate();
         self.sample_disturbances();
         self.check_response_times();
         self.check_spared_response_times();
@@ -462,6 +457,12 @@ impl<'a> World<'a> {
         if self.failure.is_none() && !self.waivers.covers(check) {
             self.log(format!("FAILED {}: {message}", check.name()));
             self.failure = Some(Failure { check, message });
+        }
+    }
+
+    fn trial(&self, message: String) {
+        if crate::is_trial() {
+            eprintln!("TRIAL {} at {}: {message}", self.plan.seed, self.now_ns / 1_000_000);
         }
     }
 

@@ -86,6 +86,8 @@ const STOP_GRACE_NS: u64 = 2_000_000_000;
 const REQUESTS_AFTER_CUT: usize = 6;
 const READS_PER_AUDITOR: usize = 3;
 const CORE_AUDIT_NS: u64 = 600_000_000_000;
+/// Replaces [`RESPONSE_NS_MAX`] for generated SQL, which can need thousands of small time slices.
+const SLICED_RESPONSE_NS_MAX: u64 = 10 * RESPONSE_NS_MAX;
 const AUDIT_NS: u64 = 30_000_000_000;
 /// The minimum duration of the quiesce phase, which then continues until all resources are
 /// released.
@@ -264,15 +266,10 @@ impl World<'_> {
         };
         let expels = || self.plan.faults.iter().any(|fault| fault.kind == FaultKind::Expel);
         let are_complete = || self.has_complete_replica_sets(self.core(), size);
-        self.all_expelled_stopped()
+        self.are_expulsions_over()
             && self.core().all(is_recovered)
             && (any_lost || self.plan.has(Feature::BeyondBudget) || expels() || are_complete())
             && self.core().flat_map(|host| &host.views).all(is_led)
-    }
-
-    fn all_expelled_stopped(&self) -> bool {
-        let expelled = self.plan.faults.iter().filter(|fault| fault.kind == FaultKind::Expel);
-        expelled.flat_map(|fault| &fault.nodes).all(|node| self.is_expelled(*node))
     }
 
     /// Records the time at which the instances that must be live after healing have recovered, or
@@ -309,15 +306,21 @@ impl World<'_> {
             healthy_ns = healthy_ns.max(self.network.last_replay_ns);
         }
         let is_late = |id: u16, workload: Feature, wait: Wait| {
-            // Generated SQL, plugins and backups can have requests that take any time.
-            let is_bounded = wait.op.is_some()
-                || workload == Feature::Shared
-                    && !self.plan.has(Feature::SmallSlices)
-                    && self.live_connection_of(id).is_some();
+            let bound_ns = match workload {
+                _ if wait.op.is_some() => RESPONSE_NS_MAX,
+                // Simulated time passes after each time slice.
+                _ if self.plan.has(Feature::SmallSlices) => SLICED_RESPONSE_NS_MAX,
+                _ => RESPONSE_NS_MAX,
+            };
             let waited_ns = self.now_ns.saturating_sub(wait.since_ns.max(healthy_ns));
-            is_bounded
-                && waited_ns > RESPONSE_NS_MAX
-                && (waited_ns > lock_queue_ns(self.plan) || !self.is_lock_queue_moving())
+            let is_late = (wait.op.is_some() || self.live_connection_of(id).is_some())
+                && waited_ns > bound_ns
+                && (waited_ns > lock_queue_ns(self.plan) || !self.is_lock_queue_moving());
+            if is_late && wait.op.is_none() && workload != Feature::Shared {
+                self.trial(format!("late {} {}", workload.name(), waited_ns / 1_000_000));
+                return false;
+            }
+            is_late
         };
         let late = self.clients().find(|(id, client)| {
             client.wait().is_some_and(|wait| is_late(*id, client.workload, wait))
@@ -565,7 +568,7 @@ impl World<'_> {
             excess = excess.or(found.map(|found| (host.config.node, *found)));
         }
         let is_late = self.now_ns >= since_ns + QUIESCE_MAX_NS;
-        match (excess, self.straggler()) {
+        match (excess, self.straggler().or_else(|| self.lasting_alert(since_ns))) {
             (Some((node, (name, value, bound))), _) if is_late => {
                 let process = self.hosts[usize::from(node)].process.as_ref();
                 let activity = process

@@ -23,6 +23,7 @@ impl World<'_> {
         let machine = &mut self.hosts[usize::from(host)];
         machine.incarnation += 1;
         machine.stopped = None;
+        machine.earlier_shutdown = machine.disk.contents(basalt_core::SHUTDOWN_FILE);
         let name = format!("node/{}/{}", machine.config.name, machine.incarnation);
         let mut seed = [0; 32];
         self.root.fork(&name).fill(&mut seed);
@@ -88,10 +89,15 @@ impl World<'_> {
         if self.replace_refused_release(host, &reason) {
             return;
         }
+        if reason == StopReason::Expelled {
+            // The instance gives up its calls when it learns of that, and exits a little later.
+            const EXIT_NS: u64 = 200_000_000;
+            self.disturbances.record_change(self.now_ns.saturating_sub(EXIT_NS), host);
+        }
         let is_explained = self.explains_stop(host, &reason);
         self.kill(host, None);
         if reason == StopReason::Shutdown {
-            self.lose_wal_end(host);
+            self.damage_wal_after_shutdown(host);
         }
         let machine = &mut self.hosts[usize::from(host)];
         let incarnation = machine.incarnation;

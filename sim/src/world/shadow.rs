@@ -15,7 +15,7 @@ use super::host::Process;
 use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
-use crate::disk::PowerLoss;
+use crate::disk::{Disk, PowerLoss};
 use crate::node::{NodeConfig, VoterConfig};
 use crate::plan::Limit;
 
@@ -31,7 +31,7 @@ const TURNS_MAX: u32 = 200_000;
 const CATCH_UP_TURNS: u32 = 8;
 
 /// The result of booting a process from a copy of a machine's disk after a simulated power failure.
-enum ShadowOutcome {
+pub(super) enum ShadowOutcome {
     Running(Basalt),
     /// The process is still recovering, or is waiting for peers to admit it.
     Waiting,
@@ -110,7 +110,7 @@ impl World<'_> {
         }
         let must_recover = was_ready && !machine.is_damaged;
         let name = machine.config.name.clone();
-        match self.recover(host) {
+        match self.recover(host, |_| {}) {
             ShadowOutcome::Running(node) => {
                 let mut views = Vec::new();
                 let machine = &self.hosts[usize::from(host)];
@@ -144,13 +144,14 @@ impl World<'_> {
         }
     }
 
-    /// Boots a process from a copy of the disk of `host` after a simulated power failure, and runs
-    /// it until it has recovered, has stopped, or can only wait for peers.
-    fn recover(&self, host: u16) -> ShadowOutcome {
+    /// Boots a process from a copy of the disk of `host` after a simulated power failure and
+    /// `damage`, and runs it until it has recovered, has stopped, or can only wait for peers.
+    pub(super) fn recover(&self, host: u16, damage: impl FnOnce(&mut Disk)) -> ShadowOutcome {
         let machine = &self.hosts[usize::from(host)];
         let mut rng = self.root.fork(&format!("shadow/{}/{}", machine.config.name, self.samples));
         let mut disk = machine.disk.copy(rng.fork("disk"));
         disk.power_failed(PowerLoss::generate(&mut rng));
+        damage(&mut disk);
         let mut seed = [0; 32];
         rng.fill(&mut seed);
         let is_upgraded = machine.config.is_upgraded || self.is_finalized();

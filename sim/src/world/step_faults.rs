@@ -9,7 +9,7 @@ use super::power_loss::power_loss_for;
 use super::{SimEvent, World};
 use crate::basalt::Basalt;
 use crate::faults::FaultKind;
-use crate::faults::steps::{RpcMessage, StepTrigger};
+use crate::faults::steps::{ProtocolStep, RpcMessage, StepTrigger};
 use crate::plan::Fault;
 
 /// A step fault that is waiting for its message.
@@ -48,6 +48,21 @@ impl World<'_> {
             return None;
         }
         let armed = self.take_armed_step(sent, Basalt::rpc_message(msg)?)?;
+        self.fire(armed, sent)
+    }
+
+    /// Triggers the first chained fault that is waiting for `step`, which `host` has just taken.
+    pub(super) fn trigger_chained_fault(&mut self, host: u16, step: ProtocolStep) {
+        let waiting = self.armed_steps.iter().position(|armed| armed.trigger.step == step);
+        let Some(at) = waiting.filter(|_| !self.phase.is_after_chaos()) else { return };
+        let mut armed = self.armed_steps.remove(at);
+        armed.trigger.on_response = false;
+        let from = self.replica_peers(host).first().copied().unwrap_or(host);
+        self.fire(armed, Transmission { from, to: host, at_ns: self.now_ns });
+    }
+
+    /// Lets `armed` take effect. Returns as [`World::trigger_step_fault`] does.
+    fn fire(&mut self, armed: ArmedStep, sent: Transmission) -> Option<u64> {
         let ArmedStep { fault: index, trigger } = armed;
         let planned = self.plan.faults[index as usize].clone();
         let target = if trigger.hits_callee == trigger.on_response { sent.from } else { sent.to };

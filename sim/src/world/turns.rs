@@ -11,14 +11,19 @@ use super::power_loss::IoPoint;
 use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
+use crate::faults::steps::ProtocolStep;
 use crate::heap;
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::GroupView;
+use crate::plan::Limit;
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
 const TURN_NS: u64 = 3_000;
 const EVENT_NS: u64 = 1_500;
+/// The share of its limit that an instance must use before it rejects rows. It does so at 85%, but
+/// also counts memory that it has promised, or that is freed within the turn.
+const USABLE_MEMORY_PERCENT: u64 = 70;
 
 impl World<'_> {
     /// Adds an event to the inbox of the process on `host`. The event is dropped if no process is
@@ -125,7 +130,8 @@ impl World<'_> {
         let Some(process) = &machine.process else { return };
         let now = machine.clock.read(self.now_ns);
         let log_end = |views: &[GroupView]| views.last().map(|view| view.last);
-        let before = log_end(&machine.views);
+        let led = |views: &[GroupView]| views.iter().filter(|view| view.is_leader).count();
+        let (before, led_before) = (log_end(&machine.views), led(&machine.views));
         machine.views.clear();
         process.node.instance.members(now, &mut |view| machine.views.push(view));
         let degraded = machine.views.iter().find(|view| view.is_degraded);
@@ -134,6 +140,14 @@ impl World<'_> {
             machine.appended_ns = self.now_ns;
         }
         if !machine.views.is_empty() {
+            let led_now = led(&machine.views);
+            if machine.config.limits.contains_key(&Limit::MemoryBytes) {
+                let instance = &process.node.instance;
+                let usable = instance.memory_view().limit * USABLE_MEMORY_PERCENT / 100;
+                let free = usable.saturating_sub(instance.counted_bytes());
+                self.disturbances.record_free_memory(self.now_ns, host, free);
+            }
+            self.disturbances.lock_waits.observe(self.now_ns, host, &process.node.instance);
             self.logged_writes.observe(&machine.views, &process.node.instance);
             self.monitor.observe(
                 self.now_ns,
@@ -145,6 +159,14 @@ impl World<'_> {
             self.take_failure();
             self.observe_leases(host);
             self.check_freezes();
+            if led_now != led_before {
+                self.observe_change(host);
+            }
+            if before.is_none() {
+                self.trigger_chained_fault(host, ProtocolStep::Restart);
+            } else if led_now > led_before {
+                self.trigger_chained_fault(host, ProtocolStep::Election);
+            }
             if self.monitor.ownership.changed_ns == self.now_ns {
                 self.disturbances.buckets_are_moving(self.now_ns);
             }
@@ -197,7 +219,7 @@ impl World<'_> {
         self.trace.send_effect(to, lane, &self.encoded);
         let Some(to) = self.by_address.get(to) else {
             self.send_to_duplicate(host, to, msg);
-            return self.check_verification(msg);
+            return self.operator_receives(msg);
         };
         self.disturbances.record_catalog(self.now_ns, msg.catalog);
         if Basalt::is_call(msg) {
@@ -309,6 +331,7 @@ impl World<'_> {
             LinkOutcome::Down => {
                 let peer = address(to);
                 self.observe_touched(self.now_ns, to);
+                self.observe_change(to);
                 self.deliver(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {

@@ -8,7 +8,10 @@ use basalt_base::error::QuotedValues;
 use basalt_base::{BucketId, SqlError, TableId, Timestamp, TransactionId};
 use basalt_types::{RowWrite, lsn, text_format};
 
-use super::{OpenTransaction, Transactions, conflict, not_repeatable, read_conflict, rows_moved, transaction_lost};
+use super::{
+    OpenTransaction, Transactions, conflict, not_repeatable, read_conflict, rows_moved,
+    transaction_lost,
+};
 use crate::replica::ShardReplica;
 use crate::txn::read_set::ReadSet;
 
@@ -105,8 +108,10 @@ impl<'a> ConflictingWrite<'a> {
         };
         let table = named;
         let values = vec![format!("{subject} of relation \"{}\" {writer}.", table.name)];
-        let redacted_detail =
-            Some(format!("A row of relation \"{}\" was changed by another transaction.", table.name));
+        let redacted_detail = Some(format!(
+            "A row of relation \"{}\" was changed by another transaction.",
+            table.name
+        ));
         error.with_quoted_values(QuotedValues {
             table: table.id,
             owner: table.owner,

@@ -10,7 +10,8 @@ use basalt_types::lock_tag::TableLockMode;
 
 use super::missing_writes::MissingWrites;
 use super::{
-    OpenTransaction, ReadValidity, Transactions, conflict, rows_moved, transaction_lost, with_conflict_of,
+    OpenTransaction, ReadValidity, Transactions, conflict, rows_moved, transaction_lost,
+    with_conflict_of,
 };
 use crate::replica::{ShardReplica, TURN_ROWS};
 
@@ -98,7 +99,9 @@ impl OpenTransaction {
     fn refresh_error(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
         let error = self.explain_conflict(shard, id);
         match self.failed_refresh {
-            ReadValidity::StatementOutdated => with_conflict_of(SqlError::statement_outdated(), error),
+            ReadValidity::StatementOutdated => {
+                with_conflict_of(SqlError::statement_outdated(), error)
+            }
             _ => error,
         }
     }

@@ -312,11 +312,7 @@ async fn run_read_committed(
         };
         transaction.restart_statement();
         if !statement.side_effects.is_reversible() {
-            return Err(if error.is_statement_outdated() {
-                not_repeatable(error)
-            } else {
-                error
-            });
+            return Err(if error.is_statement_outdated() { not_repeatable(error) } else { error });
         }
         if !error.is_statement_outdated() {
             if !failures.allows(&error, true) {

@@ -247,9 +247,9 @@ async fn validate_prepared(
     unsent: &UnsentWrites,
     deadline: Mono,
 ) -> SqlResult<()> {
-    validate(instance, transaction, readers, unsent, deadline).await.map_err(|error| {
-        if error.is_statement_outdated() { not_repeatable(error) } else { error }
-    })
+    validate(instance, transaction, readers, unsent, deadline)
+        .await
+        .map_err(|error| if error.is_statement_outdated() { not_repeatable(error) } else { error })
 }
 
 /// Prepares the transaction on `writers`, and returns those whose reads remain to be validated.

@@ -27,12 +27,11 @@ type Outcome<T = ()> = Result<T, Problem>;
 struct Operator {
     session: Session,
     history: SharedHistory,
-    may_lose_slot: bool,
 }
 
 /// Creates and watches the subscription, and drops it at the end of the run.
-pub async fn run(session: Session, history: SharedHistory, may_lose_slot: bool) -> Outcome {
-    let mut operator = Operator { session, history: history.clone(), may_lose_slot };
+pub async fn run(session: Session, history: SharedHistory) -> Outcome {
+    let mut operator = Operator { session, history: history.clone() };
     // The tables must not be copied from before the start of the history.
     operator.session.wait_until(|_| history.borrow().positions().next().is_some()).await?;
     operator.subscribe().await?;
@@ -93,7 +92,8 @@ impl Operator {
             let checked = names.iter().try_for_each(|name| check_table(&tables, name));
             checked.map_err(|problem| Problem::Feed(format!("in the mirror, {problem}")))?;
             // The history ends soon after the faults, and a lost slot leaves a gap in it.
-            if self.session.view().healthy_since_ns.is_none() && !self.may_lose_slot {
+            if self.session.view().healthy_since_ns.is_none() && !self.session.may_have_lost_slots()
+            {
                 for name in names {
                     let rows = tables.iter().filter(|((table, _), _)| *table == name);
                     let rows = rows.map(|(key, row)| (key.clone(), *row)).collect();
@@ -121,7 +121,7 @@ impl Operator {
                 return Ok(true);
             };
             let error = self.last_error().await?;
-            if self.may_lose_slot && error.contains(SLOT_LOST) {
+            if self.session.may_have_lost_slots() && error.contains(SLOT_LOST) {
                 return Ok(false);
             }
             if self.session.back_off(&mut retries, "to mirror").await.is_err() {
@@ -145,7 +145,9 @@ impl Operator {
         loop {
             match self.last_error().await? {
                 error if error.contains(CONFLICT) => break,
-                error if self.may_lose_slot && error.contains(SLOT_LOST) => return Ok(()),
+                error if self.session.may_have_lost_slots() && error.contains(SLOT_LOST) => {
+                    return Ok(());
+                }
                 error => {
                     let missed = || Problem::Feed(format!("the mirror missed a conflict. {error}"));
                     self.session.back_off(&mut retries, "").await.map_err(|_| missed())?;

@@ -26,20 +26,19 @@ const SLOT_LOST: &str = "55000";
 
 /// Returns the consumers that `plan` asks for.
 pub fn clients(plan: &Plan, history: &SharedHistory, rng: &Rng) -> Vec<Client> {
-    let may_lose_slots = plan.may_lose_slots();
     let subscriber = |number: u64| {
         Client::new(
             plan,
             Feature::Feed,
             rng.fork(&format!("subscriber/{number}")),
-            move |session| subscriber::run(session, number, history.clone(), may_lose_slots),
+            move |session| subscriber::run(session, number, history.clone()),
         )
     };
-    let count = rng.fork("readers").range(1, 2);
+    let count = if plan.has_light_feed() { 1 } else { rng.fork("readers").range(1, 2) };
     let mut clients: Vec<_> = (0..count).map(subscriber).collect();
     if plan.has(Feature::Subscription) {
         clients.push(Client::new(plan, Feature::Feed, rng.fork("mirror"), |session| {
-            mirror::run(session, history.clone(), may_lose_slots)
+            mirror::run(session, history.clone())
         }));
     }
     clients

@@ -37,7 +37,6 @@ struct Subscriber {
     session: Session,
     slot: String,
     confirmation: Confirmation,
-    may_lose_slot: bool,
     replica: Replica,
     /// The state to which a crash returns.
     durable: Replica,
@@ -94,7 +93,6 @@ pub async fn run(
     mut session: Session,
     number: u64,
     committed: SharedHistory,
-    may_lose_slot: bool,
 ) -> Result<(), Problem> {
     session.settings = &[("replication", "database")];
     let confirmation = match session.rng.below(4) {
@@ -106,7 +104,6 @@ pub async fn run(
         session,
         slot,
         confirmation,
-        may_lose_slot,
         replica,
         durable,
         audit: None,
@@ -234,7 +231,9 @@ impl Subscriber {
         );
         let reply = match self.session.send(&self.session.simple_query(&peek)).await? {
             Ok(reply) if reply.error.is_none() => reply,
-            Ok(reply) if self.may_lose_slot && reply.sqlstate() == Some(SLOT_LOST) => {
+            Ok(reply)
+                if self.session.may_have_lost_slots() && reply.sqlstate() == Some(SLOT_LOST) =>
+            {
                 return Ok(End::SlotLost);
             }
             Ok(reply) if reply.sqlstate() != Some("55006") => {
@@ -274,7 +273,7 @@ impl Subscriber {
             Some(other) => return Err(Problem::Feed(format!("the stream ended with {other:?}"))),
         };
         match error.code() {
-            SLOT_LOST if self.may_lose_slot => Ok(End::SlotLost),
+            SLOT_LOST if self.session.may_have_lost_slots() => Ok(End::SlotLost),
             state if RETRYABLE.contains(&state) => {
                 // The check of errors demands a disk that has failed, or a damaged file.
                 let is_from_disk = matches!(state, "58030" | "XX001");

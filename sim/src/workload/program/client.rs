@@ -18,9 +18,14 @@ const SETTLE_NS: u64 = RESPONSE_NS_MAX + 2 * SECOND_NS;
 const HANG_UP_NS_MIN: u64 = 50_000;
 const HANG_UP_DOUBLINGS: u64 = 12;
 
+/// The number of transactions after the faults at which a program ends. The comparison of programs
+/// tests SQL without faults at a far lower cost.
+const TRANSACTIONS_AFTER_FAULTS: usize = 4;
+
 /// Returns a client for each program of `plan`.
 pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
     let Some(sql) = &plan.sql else { return Vec::new() };
+    let has_home = plan.has(Feature::Homes) && !plan.has(Feature::SpreadHome);
     let start = |(number, program): (u64, &Program)| {
         Client::new(
             plan,
@@ -33,8 +38,17 @@ pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
                     session.reply_timeout_ns = sql.reply_timeout_ms * 1_000_000;
                 }
                 let (markers, hang_up_percent) = (sql.markers, sql.hang_up_percent);
-                let runner = Runner { session, markers, hang_up_percent, last_marker: 0 };
-                runner.run(program.clone(), sql.checks_outage && number == 0)
+                let is_cut = !plan.faults.is_empty() && !sql.checks_outage;
+                let transactions_after_faults =
+                    if is_cut { TRANSACTIONS_AFTER_FAULTS } else { usize::MAX };
+                let runner = Runner {
+                    session,
+                    markers,
+                    hang_up_percent,
+                    last_marker: 0,
+                    transactions_after_faults,
+                };
+                runner.run(program.clone(), (sql.checks_outage && number == 0).then_some(has_home))
             },
         )
     };
@@ -46,17 +60,25 @@ struct Runner {
     markers: Markers,
     hang_up_percent: u64,
     last_marker: u64,
+    /// The number of transactions that the client still starts once the faults have ended.
+    transactions_after_faults: usize,
 }
 
 impl Runner {
-    async fn run(mut self, program: Program, checks_outage: bool) -> Result<(), Problem> {
+    /// Runs `program`, after the check of an outage if `outage` has the argument for it.
+    async fn run(mut self, program: Program, outage: Option<bool>) -> Result<(), Problem> {
         for request in self.session.namespace.database_setup() {
             self.session.require(&request).await?;
         }
-        if checks_outage {
-            outage::check(&mut self.session).await?;
+        if let Some(has_home) = outage {
+            outage::check(&mut self.session, has_home).await?;
         }
+        let mut left_after_faults = self.transactions_after_faults;
         for transaction in &program.transactions {
+            if self.session.is_after_faults() {
+                let Some(left) = left_after_faults.checked_sub(1) else { break };
+                left_after_faults = left;
+            }
             match transaction {
                 Transaction::Audit => self.recorded_audit().await?,
                 Transaction::Reconnect => self.session.close(),

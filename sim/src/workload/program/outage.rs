@@ -2,7 +2,7 @@
 //!
 //! While the replica set is down, the client tries to alter a table that has rows in it. However
 //! that ends, the rows in the other replica sets must stay readable, and DDL that changes only the
-//! catalog must succeed. If the change fails, it must not take effect when the replica set returns.
+//! catalog must succeed. So must all DDL and the dump of a table whose home is up. If the change fails, it must not take effect when the replica set returns.
 
 use basalt_core::runtime::probe;
 use basalt_sqlgen::program::{Reply, Request};
@@ -10,7 +10,8 @@ use basalt_sqlgen::program::{Reply, Request};
 use crate::workload::{Problem, SECOND_NS, Session};
 
 const ROWS: u32 = 9;
-const SETUP: [&str; 2] = [
+const SETUP: [&str; 3] = [
+    "create table if not exists harness_app_.housed (id int4 primary key)",
     "create table if not exists harness_app_.spread (id int4 primary key) distributed by (id)",
     "insert into harness_app_.spread select generate_series(1, 9) on conflict do nothing",
 ];
@@ -30,9 +31,20 @@ const CATALOG_ONLY: [&str; 6] = [
     "create temporary table created (id int4 primary key)",
 ];
 
+/// The query that shows whether the home is up, and the statements that need only the home.
+const READ_HOME: &str = "select count(*) from harness_app_.housed";
+const HOME_ONLY: [&str; 6] = [
+    "create index on harness_app_.housed ((-id))",
+    "alter table harness_app_.housed add column added int4 default 1",
+    "truncate harness_app_.housed",
+    "begin; lock table harness_app_.housed in access share mode; table harness_app_.housed; commit",
+    "insert into pg_temp.created values (1)",
+    "drop table pg_temp.created",
+];
+
 /// Waits for the plan's outage, tests the cluster during it, and waits for the recovery. Checks
-/// nothing if the outage ends early.
-pub async fn check(session: &mut Session) -> Result<(), Problem> {
+/// nothing if the outage ends early. `has_home` tells whether new tables go to one replica set.
+pub async fn check(session: &mut Session, has_home: bool) -> Result<(), Problem> {
     let namespace = session.namespace.clone();
     for text in SETUP {
         session.require(&namespace.request(text)).await?;
@@ -49,6 +61,9 @@ pub async fn check(session: &mut Session) -> Result<(), Problem> {
         }
     }
     required.extend(CATALOG_ONLY.map(|text| namespace.request(text)));
+    if has_home && succeeds(session, &namespace.request(READ_HOME)).await?.is_ok() {
+        required.extend(HOME_ONLY.map(|text| session.request(&namespace.request(text).text)));
+    }
     session.require(&namespace.request(TIMEOUT)).await?;
     let altered = succeeds(session, &namespace.request(ALTER)).await?;
     for request in &required {

@@ -9,13 +9,14 @@ use basalt_core::Msg;
 use basalt_core::message::Body;
 use basalt_core::runtime::{Effect, Event, PeerAddr};
 
-use super::{SimEvent, World};
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::disk::Disk;
 use crate::faults::FaultKind;
 use crate::node::NodeConfig;
 use crate::plan::Fault;
+use crate::world::host::Process;
+use crate::world::{SimEvent, World};
 
 /// The interval between the turns of the duplicate, in nanoseconds.
 const TURN_INTERVAL_NS: u64 = 2_000_000;
@@ -37,7 +38,7 @@ impl World<'_> {
     /// With an odd `fault.amount`, that process cannot reach the original.
     pub(super) fn start_duplicate(&mut self, original: u16, fault: &Fault) {
         // A sole voter's copy could finalize an upgrade, which the format check would notice.
-        if self.duplicate.is_some() || self.upgrade.is_some() || !self.is_undisturbed() {
+        if self.operator.duplicate.is_some() || self.upgrade.is_some() || !self.is_undisturbed() {
             return;
         }
         let machine = &self.hosts[usize::from(original)];
@@ -46,7 +47,7 @@ impl World<'_> {
         rng.fill(&mut seed);
         let address = PeerAddr::new(format!("copy-{}:3301", self.now_ns));
         let config = NodeConfig { address: address.clone(), ..machine.config.clone() };
-        self.duplicate = Some(Duplicate {
+        self.operator.duplicate = Some(Duplicate {
             node: Basalt::boot(&config, seed),
             disk: machine.disk.copy(rng.fork("disk")),
             address,
@@ -60,7 +61,7 @@ impl World<'_> {
     }
 
     fn is_undisturbed(&self) -> bool {
-        let is_healthy = |process: &super::host::Process| process.node.is_healthy();
+        let is_healthy = |process: &Process| process.node.is_healthy();
         self.hosts
             .iter()
             .all(|host| !host.is_damaged && host.process.as_ref().is_some_and(is_healthy))
@@ -68,8 +69,9 @@ impl World<'_> {
     }
 
     /// Runs a turn of the duplicate, and schedules the next one unless it has stopped.
-    pub(super) fn duplicate_turn(&mut self) {
-        let Some(mut duplicate) = self.duplicate.take().filter(|_| self.is_undisturbed()) else {
+    pub(in crate::world) fn duplicate_turn(&mut self) {
+        let Some(mut duplicate) = self.operator.duplicate.take().filter(|_| self.is_undisturbed())
+        else {
             return;
         };
         let Duplicate { node, disk, address, original, reaches_original, inbox } = &mut duplicate;
@@ -97,13 +99,14 @@ impl World<'_> {
                 _ => {}
             }
         }
-        self.duplicate = Some(duplicate);
+        self.operator.duplicate = Some(duplicate);
         self.queue.push(self.now_ns + TURN_INTERVAL_NS, SimEvent::DuplicateTurn);
     }
 
     /// Delivers `msg` from `host` to the duplicate, if that has the address `to`.
-    pub(super) fn send_to_duplicate(&mut self, host: u16, to: &PeerAddr, msg: &Msg) {
-        let Some(duplicate) = self.duplicate.as_mut().filter(|copy| copy.address == *to) else {
+    pub(in crate::world) fn send_to_duplicate(&mut self, host: u16, to: &PeerAddr, msg: &Msg) {
+        let Some(duplicate) = self.operator.duplicate.as_mut().filter(|copy| copy.address == *to)
+        else {
             return;
         };
         let from = self.hosts[usize::from(host)].config.address.clone();

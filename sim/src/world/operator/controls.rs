@@ -1,31 +1,21 @@
-//! An operator who runs `basalt verify`, transfers leadership, pins buckets and changes the weights
-//! of replica sets during the faults. A command may be refused or lost, but must not harm a
-//! transaction. A verification may report no damage except to files that a fault has corrupted.
+//! The routine commands during the faults: `basalt verify`, transfers of leadership, pins of buckets
+//! and weights of replica sets. A command may be refused or lost, but must not harm a transaction.
 
-use basalt_core::Msg;
 use basalt_core::base::BucketId;
 use basalt_core::cluster::bucket_moves::MoveReason;
 use basalt_core::message::Body;
-use basalt_core::runtime::{Event, PeerAddr};
 
-use super::World;
-use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::feature::Feature;
 use crate::workload::hot_spots::PERIOD_SECONDS;
+use crate::world::World;
+use crate::world::phases::Phase;
 
 /// The number of samples from one command to the next.
 const INTERVAL_SAMPLES: u64 = 12;
 
 impl World<'_> {
-    /// Sends `host` the command that `make` returns for its instance, if it is running.
-    pub(super) fn command(&mut self, host: u16, make: impl FnOnce(&Basalt) -> Option<Body>) {
-        let Some(process) = &self.hosts[usize::from(host)].process else { return };
-        let Some(msg) = make(&process.node).map(|body| process.node.message(body)) else { return };
-        self.deliver(host, Event::Peer { from: PeerAddr::new("operator:3301"), msg });
-    }
-
     /// Sends a random instance the commands that are due.
     pub(super) fn control_when_due(&mut self) {
         if self.phase != Phase::Chaos || !self.samples.is_multiple_of(INTERVAL_SAMPLES) {
@@ -72,17 +62,6 @@ impl World<'_> {
                 self.fail(Check::Ownership, format!("{later:?} follows {earlier:?} too soon"));
                 return;
             }
-        }
-    }
-
-    /// Checks the report in `msg`, a message to the operator, if it has one.
-    pub(super) fn check_verification(&mut self, msg: &Msg) {
-        let Some(report) = Basalt::damage_report(msg) else { return };
-        let has_failing_disk = (0..self.hosts.len() as u16).any(|host| self.has_failing_disk(host));
-        let is_about_rows =
-            ["The rows in", "lacks entries", "has no row"].iter().any(|text| report.contains(text));
-        if is_about_rows || !has_failing_disk {
-            self.fail(Check::Replicas, report.to_owned());
         }
     }
 }

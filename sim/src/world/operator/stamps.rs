@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::World;
 use crate::check::Check;
 use crate::clock::{DAY_US, EPOCH_US};
 use crate::faults::FaultKind::{ClockDaysAhead, Expel, LateJoin, QuorumLoss};
+use crate::world::World;
 
 /// The days by which a stamp may be ahead. The other clock faults can affect a majority, and each
 /// of them adds up to ten hours.
@@ -16,8 +16,8 @@ impl World<'_> {
         let faults = || self.plan.faults.iter();
         let wrong = faults().filter(|fault| fault.kind == ClockDaysAhead);
         let wrong: BTreeSet<_> = wrong.flat_map(|fault| &fault.nodes).collect();
-        // Nothing overrules the clock of the ring's only voter.
-        let may_be_alone = self.hosts.len() == 1
+        // It takes two clocks to overrule one.
+        let may_be_alone = self.hosts.len() < 3
             || faults().any(|fault| matches!(fault.kind, Expel | LateJoin | QuorumLoss));
         // Instances exchange their clocks only in format 4, and earlier stamps are never taken back.
         if wrong.len() != 1 || may_be_alone || self.upgrade.is_some() {

@@ -1,0 +1,594 @@
+//! Checks that every error and every unknown outcome has a cause.
+//!
+//! The other checks accept any operation that fails without an effect, so a database that aborted
+//! transactions at random would pass them. This check demands a cause that was present while the
+//! operation ran:
+//!
+//! | cause | explains |
+//! |---|---|
+//! | a fault or a change of leader that touched a participant | any other error and any unknown outcome |
+//! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
+//! | a failure of the object store of backups | the 58030 that reports it |
+//! | earlier damage to the files of a cold table | XX001, which nothing else explains |
+//! | an earlier fault | the disconnection of a listener, and the loss of a transaction ID |
+//! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
+//! | a schema change | 40001, 40P01 and 55P03 |
+//! | a forced `DROP DATABASE` | the termination of a session in that database |
+//! | a concurrent write to the named row, or else to the same table | 40001 and 40P01, if the operation can conflict |
+//! | a concurrent write that may have been flushed | a 40001 that says so |
+//! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
+//! | a low resource limit | its own errors |
+//! | a concurrent cancellation, or a statement timeout that the operation outlasted | 57014, which nothing else explains |
+//!
+//! The participants of a request are the instance that received it, the instances that this one has
+//! called during the transaction, directly or indirectly, and their replicas. A request that has
+//! waited long may have been queued after another one, and inherits its participants. A replica set
+//! that is known to be down is not called, so it also participates if the error names it.
+//!
+//! No fault explains the claim of a conflict: a row that an error names needs a writer, and a
+//! failed `COMMIT` must name a row unless buckets have moved. Faults of wall clocks explain
+//! nothing. The requests of all workloads are judged by the same rules.
+//!
+//! A query cannot have an unknown outcome, and a `READ ONLY` transaction cannot conflict with a write.
+//! To show how much these rules still accept, each run also [invents](INVENTED) errors for some of its
+//! successful requests, and counts those that would have been excused.
+//!
+//! Errors that depend on the rows or the schema are accepted, because other checks verify them.
+
+#![allow(dead_code)]
+use std::collections::BTreeSet;
+
+use basalt_core::base::{GroupId, SqlError};
+use basalt_core::runtime::probe;
+
+use super::conflict_evidence::named_row;
+use super::disturbances::{Disturbances, GRACE_NS, Period};
+use super::waivers::Waiver;
+use crate::faults::FaultKind;
+use crate::feature::Feature;
+use crate::plan::{Limit, Plan, ServerTimeouts};
+use crate::workload::RequestRecord;
+use crate::workload::wire::{AT_COMMIT, DEGRADED, STORE_FAILURE};
+use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
+
+/// The SQLSTATEs of a serialization failure and of a deadlock.
+const CONFLICTS: &[&str] = &["40001", "40P01"];
+/// The SQLSTATEs that result from cancellation, session termination or a session's own timeout. The
+/// last two mean that a commit was in progress.
+const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "40003"];
+/// The SQLSTATEs of a statement that has waited too long for a leader, a lock or a commit.
+const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
+/// The start of the message for a block of a cold table that cannot be read.
+const COLD_READ_ERROR: &str = "could not read rows from disk";
+/// The message for an unavailable replica set, up to its number.
+const NO_LEADER: &str = "could not reach a leader of replica set ";
+/// The detail of a serialization failure that blames another transaction but names no row.
+const UNNAMED_CONFLICT: &str = "data that it read was changed by another transaction";
+/// The message for a transaction whose ID was taken for abandoned, and the table of such IDs.
+const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
+const ID_TABLE: &str = "of relation \"transaction_ids\"";
+/// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
+const LEADER_WAIT_DIVISOR: u64 = 5;
+
+/// How long after a participant has become steady a request may still get an unknown outcome. It
+/// covers the time in which the other instances learn of a new leader.
+const UNKNOWN_GRACE_NS: u64 = 500_000_000;
+/// How long after its reply a small transaction may still hold its rows if there is no fault:
+/// `RELEASE_NS` plus `RELEASE_HOPS` times the largest latency.
+const RELEASE_NS: u64 = 500_000_000;
+const RELEASE_HOPS: u64 = 20;
+
+/// The start of the message of a statement that was canceled or has timed out.
+const CANCELED: &str = "57014 canceling statement";
+
+/// One in this many requests is offered the [`INVENTED`] errors.
+const INVENTION_INTERVAL: usize = 16;
+/// The coverage marks that count these requests, in runs without and with faults.
+pub const OFFERS: [&str; 2] = ["invented: offers without faults", "invented: offers with faults"];
+
+macro_rules! invented {
+    ($($error:literal,)*) => {
+        [$(($error, [concat!("invented, calm: ", $error), concat!("invented: ", $error)]),)*]
+    };
+}
+
+/// Errors without any cause. Each has the coverage marks that count how often it is excused all the
+/// same, in runs without and with faults.
+pub const INVENTED: [(&str, [&str; 2]); 5] = invented![
+    "40001 data that it read was changed by another transaction",
+    "40P01 deadlock detected",
+    "57014 canceling statement due to user request",
+    "57P03 could not reach a leader of replica set 1",
+    "08007 outcome of the transaction is unknown",
+];
+
+/// The properties of a run that determine which errors are legitimate.
+#[derive(Clone, Debug, Default)]
+pub struct ErrorCauses {
+    disturbances: Disturbances,
+    /// The instances' timeouts, or `None` if the plan has no faults, so that none may expire.
+    timeouts: Option<ServerTimeouts>,
+    /// The resource limit that the plan sets low on purpose, if any.
+    tight_limit: Option<TightLimit>,
+    /// Whether statements can be canceled or time out, and sessions can be terminated.
+    is_interrupted: bool,
+    /// The statement timeout of the clients with fixed operations, if they set one.
+    statement_timeout_ms: Option<u64>,
+    /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
+    buggify: bool,
+    has_several_sets: bool,
+    /// Whether handovers abort the transactions that use their buckets, instead of waiting.
+    has_impatient_moves: bool,
+    /// Whether tables can be cold, or writes can be spilled and then deferred.
+    has_flushes: bool,
+    has_redundant_writes: bool,
+    /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
+    has_recovery: bool,
+    /// Whether a client sets a statement timeout in order to probe a replica set that is down.
+    has_catalog_outage: bool,
+    latency_ns: u64,
+    requests: Vec<RequestRecord>,
+}
+
+/// A table, or tables linked by a foreign key, on which operations can conflict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Table {
+    Registers,
+    Inserted,
+    Pairs,
+    Accounts,
+    Own,
+    Items,
+    Batches,
+    Bulk,
+    Family,
+    Scratch,
+    Lists,
+    /// The tables of all remaining operations, which are assumed to be shared.
+    Other,
+}
+
+impl ErrorCauses {
+    pub fn new(
+        plan: &Plan,
+        disturbances: Disturbances,
+        requests: Vec<RequestRecord>,
+    ) -> ErrorCauses {
+        let options = plan.session_options();
+        ErrorCauses {
+            disturbances,
+            timeouts: (!plan.faults.is_empty()).then(|| ServerTimeouts::of(&plan.limits)),
+            tight_limit: options.tight_limit,
+            is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
+            statement_timeout_ms: options.timeout_ms,
+            buggify: plan.has(Feature::Buggify),
+            has_several_sets: plan.topology.has_several_sets(),
+            has_impatient_moves: plan.has(Feature::ImpatientMoves),
+            has_flushes: [Limit::FlushBytes, Limit::DeferBytes]
+                .iter()
+                .any(|limit| plan.limits.contains_key(limit))
+                || plan.has(Feature::Maintenance),
+            has_redundant_writes: plan.has(Feature::RedundantWrites),
+            has_recovery: plan.has(Feature::QuorumLoss),
+            has_catalog_outage: plan.has(Feature::CatalogOutage),
+            latency_ns: plan.topology.latency_ns_max(),
+            requests,
+        }
+    }
+
+    /// Checks that every error and unknown outcome has a cause, and counts the causes.
+    pub fn check(&self) -> Result<(), String> {
+        let faults = self.fault_periods();
+        for request in &self.requests {
+            let RequestRecord { client, error: Some(error), .. } = request else { continue };
+            let Some(cause) = self.cause_of(request, error, &faults) else {
+                let [from_ms, until_ms] =
+                    [request.from_ns, request.until_ns].map(|ns| ns / 1_000_000);
+                return Err(format!(
+                    "c{client} {request} failed between {from_ms} and {until_ms} ms without a cause: {error}"
+                ));
+            };
+            cause.record();
+        }
+        Ok(())
+    }
+
+    /// Counts the [`INVENTED`] errors that would have been excused for successful requests.
+    fn offer_invented_errors(&self, faults: &[Period]) {
+        let has_faults = usize::from(self.timeouts.is_some());
+        let sample = self.requests.iter().step_by(INVENTION_INTERVAL);
+        for request in sample.filter(|request| request.error.is_none()) {
+            probe::reached(OFFERS[has_faults]);
+            for (error, marks) in INVENTED {
+                let failed = RequestRecord { error: Some(error.to_owned()), ..request.clone() };
+                if self.cause_of(&failed, error, faults).is_some() {
+                    probe::reached(marks[has_faults]);
+                }
+            }
+        }
+    }
+
+    /// Returns `history` without the catalog lookups that ran during a fault, because a partitioned
+    /// instance may serve a stale catalog. Only schema changes and the other lookups remain.
+    pub fn undisturbed_catalog_lookups(&self, history: &History) -> History {
+        let operations = history.operations();
+        let faults = self.fault_periods();
+        let mut dropped = BTreeSet::new();
+        for lookup in operations.iter().filter(|o| o.invocation.op == Op::ScratchListed) {
+            let until_ns = lookup.completion.map_or(u64::MAX, |(entry, _)| entry.time_ns);
+            let during = Period { from_ns: lookup.invocation.time_ns, until_ns };
+            if faults.iter().any(|fault| fault.overlaps(during)) {
+                dropped.insert(lookup.invoked_at);
+                dropped.extend(lookup.completion.map(|(_, at)| at));
+            }
+        }
+        let kept = (1u64..).zip(&history.entries).filter(|(at, entry)| {
+            matches!(entry.op, Op::Schema { .. } | Op::ScratchListed) && !dropped.contains(at)
+        });
+        History { entries: kept.map(|(_, entry)| entry.clone()).collect(), ..History::default() }
+    }
+
+    /// Returns the periods in which a fault can have an effect anywhere. Each lasts until the
+    /// requests that the fault may have delayed have ended, because they can hold up others.
+    fn fault_periods(&self) -> Vec<Period> {
+        let extend = |fault: &Period| {
+            let delayed =
+                self.requests.iter().map(request_period).filter(|other| other.overlaps(*fault));
+            let until_ns = delayed.fold(fault.until_ns, |until, other| until.max(other.until_ns));
+            Period { until_ns, ..*fault }.with_grace()
+        };
+        self.disturbances.faults.iter().map(extend).collect()
+    }
+
+    /// Returns the other requests that the server may have been working on during `request`. That
+    /// work ends `lag_ns` after a reply, unless one of the `faults` delays it.
+    fn concurrent<'a>(
+        &'a self,
+        request: &'a RequestRecord,
+        lag_ns: u64,
+        faults: &'a [Period],
+    ) -> impl Iterator<Item = &'a RequestRecord> {
+        self.requests.iter().filter(move |other| {
+            let active = Period { from_ns: other.from_ns, until_ns: other.until_ns + lag_ns };
+            let is_delayed = || {
+                faults
+                    .iter()
+                    .any(|fault| fault.overlaps(active) && fault.until_ns >= request.from_ns)
+            };
+            // A session waits for its own earlier commits, unless it has reconnected after a fault.
+            let is_own = other.client == request.client && other.op.is_none();
+            !is_same_transaction(request, other)
+                && other.from_ns <= request.until_ns
+                && (other.is_abandoned
+                    || active.until_ns >= request.from_ns && !is_own
+                    || is_delayed())
+        })
+    }
+
+    /// Returns the participants of `request`, which has failed after waiting long if `is_slow`.
+    fn participants(&self, request: &RequestRecord, is_slow: bool) -> Vec<u16> {
+        let (mut hosts, mut during) = (BTreeSet::from([request.node]), request_period(request));
+        for other in self.concurrent(request, 0, &[]).filter(|_| is_slow) {
+            hosts.insert(other.node);
+            during.from_ns = during.from_ns.min(other.from_ns);
+        }
+        let named = request.error.as_ref().and_then(|error| error.split_once(NO_LEADER));
+        if let Some(group) = named.and_then(|(_, number)| number.parse().ok()) {
+            hosts.extend(self.disturbances.members_of(GroupId(group)));
+        }
+        self.disturbances.participants(hosts, during)
+    }
+
+    /// Returns whether a fault has touched one of the `participants` of `request` in time to cause
+    /// the error `code`.
+    fn is_disturbed(&self, request: &RequestRecord, code: &str, participants: &[u16]) -> bool {
+        let has_sqlstate = code.starts_with(|first: char| first.is_ascii_digit());
+        if request.op == Some(Op::Listen) && code == "57P01" {
+            // The loss of a notification is reported only when the fault has healed.
+            return self.disturbances.faults.iter().any(|fault| fault.from_ns <= request.until_ns);
+        }
+        // A connection can break unnoticed at any time after its last reply.
+        let from_ns = if has_sqlstate {
+            request.from_ns
+        } else {
+            request.last_answered_ns.min(request.from_ns)
+        };
+        let grace_ns = if code == "08007" { UNKNOWN_GRACE_NS } else { GRACE_NS };
+        let touched_ns = self.disturbances.touched_until(participants, request.until_ns);
+        touched_ns.is_some_and(|ns| ns.saturating_add(grace_ns) >= from_ns)
+    }
+
+    /// Returns whether another transaction may have been writing or locking the row that `error`
+    /// names, or else any row of the tables of `request`.
+    fn overlaps_write(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> bool {
+        if request.workload == Feature::Expiry {
+            // The server itself deletes the rows of this workload, at any time.
+            return true;
+        }
+        let row = named_row(error).and_then(|(table, key)| Some((table, key?.parse().ok()?)));
+        let lag_ns =
+            if row.is_some() { RELEASE_NS + RELEASE_HOPS * self.latency_ns } else { GRACE_NS };
+        self.concurrent(request, lag_ns, faults).any(|other| match (request.op, other.op) {
+            (Some(own), Some(op)) => {
+                table_of(op) == table_of(own)
+                    && writes_or_locks(op)
+                    && row.is_none_or(|(table, key)| may_write_row(op, table, key))
+            }
+            // The rows of shared tables are verified by `conflict_evidence`.
+            (None, None) => other.workload == request.workload,
+            _ => false,
+        })
+    }
+
+    fn overlaps_schema_change(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        // Workloads share nothing but the catalog, whereas a copy reads the tables of all.
+        let changes_catalog =
+            self.requests.iter().any(|own| is_same_transaction(request, own) && is_ddl(own));
+        let meets_all = changes_catalog || request.workload.is_copy();
+        self.concurrent(request, GRACE_NS, faults)
+            .any(|other| (meets_all || other.workload == request.workload) && is_ddl(other))
+            || changes_catalog && request.op.is_some()
+    }
+
+    /// Returns whether the session of `request` may have been canceled, timed out or terminated.
+    fn is_interrupted(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        match request.op {
+            Some(Op::Database { number, action }) if action.is_inside() => {
+                let drop = Op::Database { number, action: DatabaseAction::Drop { force: true } };
+                self.concurrent(request, GRACE_NS, faults).any(|other| other.op == Some(drop))
+            }
+            Some(_) => self.is_interrupted,
+            None => {
+                self.has_catalog_outage
+                    && faults.iter().any(|fault| fault.overlaps(request_period(request)))
+            }
+        }
+    }
+
+    /// Returns whether a client may have canceled `request`, or it has outlasted its own timeout.
+    fn is_canceled(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        let cancels = |other: &RequestRecord| {
+            matches!(other.op, Some(Op::Cancel { .. })) || other.text.contains("pg_cancel_backend")
+        };
+        let sets_timeout = |own: &RequestRecord| {
+            own.client == request.client && own.text.contains("statement_timeout")
+        };
+        // The clock of an instance can be fast, or jump.
+        let lasted_ms = (request.until_ns - request.from_ns) / 1_000_000;
+        let has_expired = |timeout_ms: u64| {
+            2 * lasted_ms >= timeout_ms
+                || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
+        };
+        self.concurrent(request, GRACE_NS, faults).any(cancels)
+            || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
+            || request.op.is_none() && self.requests.iter().any(sets_timeout)
+    }
+
+    /// Returns whether `request` belongs to a block that was declared `READ ONLY`.
+    fn is_read_only(&self, request: &RequestRecord) -> bool {
+        self.requests.iter().any(|own| {
+            is_same_transaction(request, own)
+                && own.text.starts_with("begin")
+                && own.text.ends_with("read only")
+        })
+    }
+
+    /// Returns the most specific cause of the `error` of `request`, or `None` if it has none.
+    fn cause_of(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> Option<Waiver> {
+        let (code, during) = (error.split(' ').next().unwrap_or_default(), request_period(request));
+        let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
+        let is_slow =
+            self.timeouts.is_some_and(|of| lasted_ms >= of.leader_wait_ms / LEADER_WAIT_DIVISOR);
+        let participants = self.participants(request, is_slow);
+        let is_disturbed = self.is_disturbed(request, code, &participants);
+        let has_struck = |kinds| {
+            is_disturbed && self.disturbances.has_struck(kinds, &participants, during.until_ns)
+        };
+        let is_excused_by_fault = match code {
+            "XX001" => {
+                error.contains(COLD_READ_ERROR)
+                    && self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns)
+            }
+            _ if error.ends_with(DEGRADED) => self.has_redundant_writes && is_disturbed,
+            _ if error.starts_with(CANCELED) => {
+                return self.is_canceled(request, faults).then_some(Waiver::Interruption);
+            }
+            "08007" if request.op.is_some_and(is_query) || self.is_read_only(request) => false,
+            "53100" => has_struck(&[FaultKind::DiskFull]),
+            "58030" if error.contains(STORE_FAILURE) => true,
+            // The job then runs the task itself, and must still succeed.
+            "53200" if request.workload == Feature::Backup && error.contains("too little free") => {
+                return Some(Waiver::ResourceLimit);
+            }
+            "58030" => has_struck(&[
+                FaultKind::DiskReadError,
+                FaultKind::DiskWriteError,
+                FaultKind::DiskSyncError,
+            ]),
+            _ if request
+                .op
+                .zip(self.tight_limit)
+                .is_some_and(|(op, tight)| tight.explains(op, code)) =>
+            {
+                return Some(Waiver::ResourceLimit);
+            }
+            _ if CONFLICTS.contains(&code) => {
+                return self.cause_of_conflict(request, error, is_disturbed, faults);
+            }
+            // The workload itself checks that another client has claimed the lock.
+            "55P03" if request.text.ends_with("nowait") => return Some(Waiver::Conflict),
+            "55P03" if self.overlaps_schema_change(request, faults) => {
+                return Some(Waiver::SchemaChange);
+            }
+            _ if is_disturbed => true,
+            _ if INTERRUPTIONS.contains(&code) && self.is_interrupted(request, faults) => {
+                return Some(Waiver::Interruption);
+            }
+            _ => {
+                let has_expired = self.timeouts.is_some() && error == TIMED_OUT
+                    || is_slow && LEADER_WAIT_ERRORS.contains(&code);
+                return has_expired.then_some(Waiver::Timeout);
+            }
+        };
+        is_excused_by_fault.then_some(Waiver::Fault)
+    }
+
+    /// Returns the cause of a serialization failure or a deadlock. `is_disturbed` is whether a
+    /// fault has touched a participant.
+    fn cause_of_conflict(
+        &self,
+        request: &RequestRecord,
+        error: &str,
+        is_disturbed: bool,
+        faults: &[Period],
+    ) -> Option<Waiver> {
+        let during = request_period(request);
+        let is_tenant = |own: &RequestRecord| {
+            own.client == request.client && own.text.ends_with("set role sim_tenant")
+        };
+        let may_see_keys =
+            request.workload != Feature::Programs && !self.requests.iter().any(is_tenant);
+        let lacks_evidence =
+            error.contains(AT_COMMIT) && may_see_keys && named_row(error).is_none();
+        let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
+        let overlaps_write = self.overlaps_write(request, error, faults);
+        // Instances remove abandoned IDs in the background, possibly long after the fault.
+        if error.contains(ABANDONED_ID) || error.contains(ID_TABLE) && !overlaps_write {
+            let follows_fault = faults.iter().any(|fault| fault.from_ns <= request.until_ns);
+            let unlikely_path = self.buggify.then_some(Waiver::SnapshotTooOld);
+            return follows_fault.then_some(Waiver::Fault).or(unlikely_path);
+        }
+        let migrations = || self.disturbances.migrations.iter();
+        // The server retries a single statement on one replica set for as long as it takes.
+        let can_abort = self.has_several_sets
+            || request
+                .op
+                .is_none_or(|op| op.is_multi_statement() || matches!(op, Op::Message { .. }));
+        let is_flushed =
+            self.has_flushes && (error.contains("flushed") || error.contains("snapshot too old"));
+        // A snapshot that was taken while any schema change was committing can neither be kept nor
+        // outlive a conflict. The workers of subscriptions change the catalog without any client's request.
+        let has_lost_snapshot = || {
+            (overlaps_write && (named_row(error).is_some() || self.is_read_only(request))
+                || error.contains("while a schema change was committing"))
+                && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
+                    || self.disturbances.has_catalog_changed(during))
+        };
+        let is_unfounded = match named_row(error) {
+            Some(_) => !overlaps_write,
+            None => {
+                lacks_evidence
+                    && error.contains(UNNAMED_CONFLICT)
+                    && !self.has_recovery
+                    && !migrations().any(|of| of.overlaps(during))
+            }
+        };
+        let is_read_only = self.is_read_only(request);
+        if overlaps_write
+            && !is_read_only
+            && !is_misrouted
+            && !lacks_evidence
+            && request.op.is_none_or(|op| self.can_conflict(request, op, faults))
+        {
+            Some(Waiver::Conflict)
+        } else if self.overlaps_schema_change(request, faults) || has_lost_snapshot() {
+            Some(Waiver::SchemaChange)
+        } else if self.has_impatient_moves
+            && migrations().any(|of| of.with_grace().overlaps(during))
+        {
+            Some(Waiver::Migration)
+        } else if is_unfounded {
+            None
+        } else if is_disturbed {
+            Some(Waiver::Fault)
+        } else if can_abort
+            && (self.buggify
+                || self.tight_limit == Some(TightLimit::Rows)
+                || is_flushed && overlaps_write)
+        {
+            Some(Waiver::SnapshotTooOld)
+        } else {
+            let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
+            (lasted_ms >= self.timeouts?.in_doubt_ms).then_some(Waiver::Timeout)
+        }
+    }
+
+    /// Returns whether a concurrent write may make `request`, which runs `op`, fail.
+    fn can_conflict(&self, request: &RequestRecord, op: Op, faults: &[Period]) -> bool {
+        match op {
+            Op::Transaction(transaction) if transaction.locks_its_only_row() => false,
+            // On one replica set, a transaction that only reads continues on its old snapshot.
+            Op::Transaction(transaction) if transaction.ending != Ending::Alone => {
+                self.has_several_sets || writes_or_locks(op)
+            }
+            Op::Race { race } => !race.is_read_committed,
+            // Statistics can favor a sequential scan, which also reads the other client's rows.
+            Op::BulkBlock if !self.has_several_sets => self
+                .concurrent(request, 0, faults)
+                .filter(|other| other.client != request.client)
+                .any(|other| other.op.is_some_and(|op| op.is_bulk() && !op.is_read())),
+            Op::ScratchBlock { .. } | Op::Message { .. } => true,
+            // A query falls back to a global snapshot, and a local write to a table lock.
+            _ => (self.has_several_sets || table_of(op) == Table::Other) && writes_or_locks(op),
+        }
+    }
+}
+
+fn is_same_transaction(one: &RequestRecord, other: &RequestRecord) -> bool {
+    (one.client, one.from_ns, one.op) == (other.client, other.from_ns, other.op)
+}
+
+/// Returns whether `op`, which writes or locks rows, may do that to the row `key` of `table`.
+fn may_write_row(op: Op, table: &str, key: u64) -> bool {
+    match (op, table) {
+        (Op::Write { key: own, .. }, "registers") => own == key,
+        (Op::PairWrite { pair, .. }, "pairs") => pair == key / 2,
+        (Op::Transfer { from, to, .. }, "accounts") => from == key || to == key,
+        (Op::Transaction(transaction), "lists") => transaction.steps().any(|(_, step)| {
+            matches!(step, Step::Append(k) | Step::Renew(k) | Step::Lock(k) if u64::from(k) == key)
+        }),
+        _ => true,
+    }
+}
+
+/// Returns whether `op` is a single query, which has nothing to commit.
+fn is_query(op: Op) -> bool {
+    matches!(op, Op::Read { .. } | Op::StaleRead { .. } | Op::BankRead | Op::BulkRead)
+}
+
+fn writes_or_locks(op: Op) -> bool {
+    let locks = |(_, step): (usize, Step)| matches!(step, Step::Lock(_));
+    !op.is_read() || matches!(op, Op::Transaction(transaction) if transaction.steps().any(locks))
+}
+
+fn table_of(op: Op) -> Table {
+    match op {
+        Op::Write { .. } | Op::Read { .. } | Op::StaleRead { .. } => Table::Registers,
+        Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
+        Op::PairWrite { .. } => Table::Pairs,
+        Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
+        Op::OwnUpdate { .. } => Table::Own,
+        Op::ItemInsert { .. }
+        | Op::ItemUpdate { .. }
+        | Op::ItemDelete { .. }
+        | Op::ItemDeleteGroup { .. } => Table::Items,
+        Op::BatchInsert { .. } => Table::Batches,
+        Op::Family { .. } | Op::Race { .. } => Table::Family,
+        Op::ScratchInsert { .. } | Op::ScratchBlock { .. } => Table::Scratch,
+        Op::Transaction(_) => Table::Lists,
+        _ if op.is_bulk() => Table::Bulk,
+        _ => Table::Other,
+    }
+}
+
+fn request_period(request: &RequestRecord) -> Period {
+    Period { from_ns: request.from_ns, until_ns: request.until_ns }
+}
+
+fn is_ddl(request: &RequestRecord) -> bool {
+    let verbs = ["create", "alter", "drop", "truncate", "grant", "revoke", "comment", "refresh"];
+    let mut first_words =
+        request.text.split(';').filter_map(|statement| statement.split_whitespace().next());
+    request.op.is_some_and(Op::is_ddl)
+        || first_words.any(|word| verbs.iter().any(|verb| word.eq_ignore_ascii_case(verb)))
+}

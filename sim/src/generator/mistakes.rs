@@ -1,0 +1,61 @@
+//! Generates the mistake of an [operator](crate::world::operator). A run has at most one.
+
+use basalt_core::runtime::Rng;
+
+use super::faults::has_budget_for_damage;
+use crate::faults::FaultKind::*;
+use crate::faults::{FaultArea, FaultBudget, FaultKind};
+use crate::feature::Dimension;
+use crate::feature::Feature::*;
+use crate::plan::{Fault, Limit, Plan};
+
+/// Returns one of the mistakes that the cluster of `plan` must survive.
+pub(super) fn generate(plan: &Plan, budget: &FaultBudget, rng: &mut Rng) -> Option<Fault> {
+    let candidates = |kind| budget.candidates(kind, &plan.topology);
+    let mut kinds = FaultKind::ALL.to_vec();
+    kinds.retain(|kind| kind.area() == FaultArea::Operator && !candidates(*kind).is_empty());
+    let weighted: Vec<_> =
+        kinds.into_iter().flat_map(|kind| vec![kind; weight(kind, plan)]).collect();
+    let kind = *rng.choose(&weighted)?;
+    let (node, half_ms) = (*rng.choose(&candidates(kind))?, plan.chaos_ms / 2);
+    let (at_ms, for_ms, amount) = match kind {
+        ProcessCopied => (rng.below(half_ms), rng.range(1_000, 12_000), rng.range(1, 2)),
+        ClockDaysAhead => (rng.below(half_ms), rng.range(50, half_ms), rng.range(10, 30)),
+        // A later restart finds rows that may exceed the new limit.
+        ProcessLowMemory => (rng.below(2) * half_ms, plan.chaos_ms, rng.range(20, 70)),
+        ProcessRolledBack => (0, rng.range(50, half_ms), 1),
+        _ => (rng.below(half_ms), rng.range(50, 1_000), 1),
+    };
+    Some(Fault { amount, ..Fault::new(kind, at_ms, for_ms, &[node]) })
+}
+
+/// Returns how often `kind` is among the choices for `plan`. A mistake that few plans can have is
+/// favored in those.
+fn weight(kind: FaultKind, plan: &Plan) -> usize {
+    let families = plan.features.iter().filter(|feature| feature.dimension() == Dimension::Faults);
+    let (is_alone, is_tight) =
+        (families.count() == 1, plan.limits.contains_key(&Limit::MemoryBytes));
+    let can_spare_replica = plan.topology.tolerated_failures() > 0
+        && !plan.topology.has_arbiter()
+        && ![Upgrade, Membership, Permanent, PartialHealing, BeyondBudget]
+            .iter()
+            .any(|feature| plan.has(*feature));
+    match kind {
+        ClockDaysAhead if plan.has(Backup) => 4,
+        ProcessLostWalEnd => 2 * usize::from(has_budget_for_damage(plan)),
+        ProcessLowMemory
+            if is_tight && can_spare_replica && !plan.has(Disks) && !plan.has(Processes) =>
+        {
+            8
+        }
+        // Clients that expect no shortage of memory must not depend on the replica.
+        ProcessLowMemory => 3 * usize::from(can_spare_replica && is_alone && crate::is_trial()),
+        // A change of leader before the rollback is noticed could lose commits.
+        ProcessRolledBack => {
+            3 * usize::from(
+                can_spare_replica && is_alone && plan.is_one_plain_set() && !plan.has(Controls),
+            )
+        }
+        _ => 1,
+    }
+}
