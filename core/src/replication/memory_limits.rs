@@ -44,18 +44,16 @@ const AWAITED_PROBES: u32 = 4;
 /// Old snapshots may keep the log waiting for the leader wait timeout divided by this number, so
 /// that the statements which wait for the log do not time out.
 const READER_GRACE_DIVISOR: u32 = 4;
-/// A replica that replays its log leaves at most the memory limit divided by this number for other
-/// uses. Writes are admitted only below the rest, so a replay under the same limit always ends.
-const REPLAY_RESERVE_DIVISOR: u64 = 20;
 
-/// Returns the most bytes of rows that `shard` holds if leaders keep to its limit.
+/// Returns the most bytes of rows that `shard` holds if leaders keep to its limit. They may have
+/// admitted the log that it replays under a higher one, so it then leaves room for other uses.
 pub fn own_capacity(env: &Env, memory: &MemoryState, shard: &ShardReplica) -> u64 {
     let limit = env.config.limits.memory;
     if shard.has_replayed() {
         return limit;
     }
     let others = memory.sample.uncounted + shard.group.node().log_bytes() as u64;
-    limit - others.min(limit / REPLAY_RESERVE_DIVISOR)
+    limit.saturating_sub(others).max(limit / 100 * FULL_PERCENT)
 }
 
 /// Returns the most bytes of rows that `replica` holds as a follower.
