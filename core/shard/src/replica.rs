@@ -672,8 +672,13 @@ impl ShardReplica {
     /// speculatively applied, so the caller must apply it immediately. Panics if the replica may
     /// not serve at `now`.
     fn append(&mut self, now: Now, entry: Bytes) -> Result<LogIndex, ProposeError> {
-        assert!(self.may_serve(now), "write proposed while the replica may not serve");
         let bytes = entry.len();
+        self.append_with_size(now, entry, bytes)
+    }
+
+    /// Like [`ShardReplica::append`], for an `entry` whose writes take `bytes` when uncompressed.
+    fn append_with_size(&mut self, now: Now, entry: Bytes, bytes: usize) -> Result<LogIndex, ProposeError> {
+        assert!(self.may_serve(now), "write proposed while the replica may not serve");
         self.store.work().add(WorkKind::Code, bytes);
         let index = self.group.propose(entry)?;
         self.uncommitted.push(index, bytes);

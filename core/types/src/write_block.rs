@@ -51,6 +51,21 @@ impl WriteBlock {
         block.finish()
     }
 
+    /// Returns the block that has these [bytes](WriteBlock::as_bytes), or `None` if they are invalid.
+    pub fn from_bytes(bytes: Bytes) -> Option<WriteBlock> {
+        let (mut count, mut size) = (0, 0);
+        while size < bytes.len() {
+            size += BlockWrite::parse(&bytes[size..])?.size();
+            count += 1;
+        }
+        Some(WriteBlock { count, bytes })
+    }
+
+    /// Returns the encoded writes, without their number.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the number of writes.
     pub fn len(&self) -> usize {
         self.count
@@ -258,6 +273,7 @@ mod tests {
             let (block, bytes) = (WriteBlock::of(&writes), encoded(&writes));
             assert_eq!(encoded(&block), bytes);
             assert_eq!(block.to_row_writes(), writes);
+            assert_eq!(WriteBlock::from_bytes(block.bytes.clone()).as_ref(), Some(&block));
             let read = |bytes| WriteBlock::read(&mut Reader::new(bytes, "block")).ok();
             assert_eq!(read(bytes.slice(..cut.index(bytes.len()))), None);
             assert_eq!(read(bytes), Some(block));

@@ -260,8 +260,7 @@ impl ShardReplica {
 
     /// Applies an entry's effects to the store, the ledger and the clock.
     fn apply_effects(&mut self, entry: &Entry) {
-        let (index, bytes) = (entry.index, entry.data.len());
-        self.store.work().add(WorkKind::Code, bytes);
+        let (index, mut bytes) = (entry.index, entry.data.len());
         if entry.data.is_empty() {
             self.abort_orphaned_intents(entry);
             return self.budget.spend(1, 0);
@@ -285,6 +284,7 @@ impl ShardReplica {
             Ok(ShardEntry::Fill { timestamp, writes, .. }) => {
                 self.clock.observe(timestamp);
                 self.store_fill(index, timestamp, &writes);
+                bytes = bytes.max(writes.size());
                 self.applied_at = timestamp;
                 writes.len()
             }
@@ -343,6 +343,7 @@ impl ShardReplica {
             Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_)) => 1,
             Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
+        self.store.work().add(WorkKind::Code, bytes);
         self.budget.spend(rows, bytes);
     }
 

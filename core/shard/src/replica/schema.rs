@@ -30,6 +30,7 @@ use basalt_types::write_block::WriteBlock;
 use super::ShardReplica;
 use crate::index_build::IndexBuild;
 use crate::schema_change::{FENCED, SchemaChange, ShardDraft, StorageOp};
+use crate::txn::entry::COMPRESSED_FILLS_SINCE;
 use crate::txn::ShardEntry;
 
 /// The share of the memory for rows, in percent, up to which an index build runs while no log entry
@@ -113,8 +114,10 @@ impl ShardReplica {
         writes: &WriteBlock,
     ) -> Result<LogIndex, ProposeError> {
         let timestamp = self.next_stamp(now, writes.len() as u64);
-        let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.clone() };
-        let index = self.append(now, entry.encode())?;
+        let is_compressed = self.format() >= COMPRESSED_FILLS_SINCE;
+        let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.clone(), is_compressed };
+        // The store keeps the uncompressed block until the entry has committed.
+        let index = self.append_with_size(now, entry.encode(), writes.size())?;
         self.store_fill(index, timestamp, writes);
         Ok(index)
     }

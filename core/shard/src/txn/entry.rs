@@ -4,7 +4,8 @@
 //! format    u8       the first byte of every [frame](basalt_base::format)
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
-//!                    61 deferred writes (format 4) · 210 fill · 211 feed · 212 format, which has no fields
+//!                    61 deferred writes (format 4) · 210 fill · 211 feed · 212 format, which has no fields ·
+//!                    213 compressed fill (format 4)
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -15,6 +16,8 @@
 //! prepare intents    transaction, primary participant varint
 //! forwarded timestamp u64, a [`Receipt`], option<writes>, history
 //! fill      timestamp u64, transaction, writes
+//! compressed fill    timestamp u64, transaction, size varint, the writes without their count as
+//!                    bytes in the LZ4 block format
 //! feed      a [`FeedChange`], tag first
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
@@ -49,9 +52,14 @@ const DEFERRED_WRITES: u8 = 61;
 const FILL: u8 = 210;
 const FEED: u8 = 211;
 const FORMAT: u8 = 212;
+const COMPRESSED_FILL: u8 = 213;
 
 /// The first format with [`ShardEntry::DeferredWrites`].
 pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
+/// The first format in which a [`ShardEntry::Fill`] can be compressed.
+pub const COMPRESSED_FILLS_SINCE: FormatVersion = FormatVersion(4);
+/// The highest ratio by which LZ4 can compress.
+const LZ4_RATIO_MAX: usize = 255;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +137,9 @@ pub enum ShardEntry {
         timestamp: Timestamp,
         transaction: TransactionId,
         writes: WriteBlock,
+        /// Whether the encoding is compressed. That costs less than it saves in writing the WAL
+        /// and in sending the entry, and makes a snapshot during a load less likely.
+        is_compressed: bool,
     },
     Feed(FeedChange),
     /// Switches the replica set to a newer format, which is that of the entry itself.
@@ -160,6 +171,24 @@ fn read_history(r: &mut Reader) -> CodecResult<WriteHistory> {
     }
     let history = WriteHistory::read(r)?;
     if history.is_empty() { r.unknown_tag(0_u8) } else { Ok(history) }
+}
+
+fn write_compressed(w: &mut Writer, writes: &WriteBlock) {
+    w.varint(writes.size() as u64);
+    w.bytes(&lz4_flex::block::compress(writes.as_bytes()));
+}
+
+fn read_compressed(r: &mut Reader) -> CodecResult<WriteBlock> {
+    let (size, compressed): (usize, Bytes) = (r.varint_as()?, r.bytes()?);
+    if size / LZ4_RATIO_MAX > compressed.len() {
+        return r.invalid("compressed writes are too short");
+    }
+    let bytes = lz4_flex::block::decompress(&compressed, size).ok();
+    let bytes = bytes.filter(|bytes| bytes.len() == size);
+    match bytes.and_then(|bytes| WriteBlock::from_bytes(bytes.into())) {
+        Some(writes) => Ok(writes),
+        None => r.invalid("invalid compressed writes"),
+    }
 }
 
 impl ShardEntry {
@@ -255,7 +284,8 @@ impl ShardEntry {
     /// Returns whether applying an encoded entry, which may be empty, can add row versions.
     pub fn adds_rows(bytes: &[u8]) -> bool {
         let is_commit = matches!(bytes.get(1..3), Some([6, 1]));
-        is_commit || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | FILL | STAGED_INTENTS)))
+        let is_fill = matches!(bytes.get(1), Some(&(FILL | COMPRESSED_FILL)));
+        is_commit || is_fill || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | STAGED_INTENTS)))
     }
 
     /// Returns whether an encoded entry, which may be empty, has intents.
@@ -266,7 +296,7 @@ impl ShardEntry {
     /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
-            [1 | FORWARDED | FILL, _] => 2,
+            [1 | FORWARDED | FILL | COMPRESSED_FILL, _] => 2,
             [4 | 6, 1] => 3,
             _ => return None,
         };
@@ -308,7 +338,15 @@ impl ShardEntry {
                 writes.write(&mut w);
                 with_history(w, history)
             }
-            ShardEntry::Fill { timestamp, transaction, writes } => {
+            ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true } => {
+                let mut w = format::begin_format(COMPRESSED_FILLS_SINCE);
+                w.u8(COMPRESSED_FILL);
+                timestamp.write(&mut w);
+                transaction.write(&mut w);
+                write_compressed(&mut w, writes);
+                w.into_bytes()
+            }
+            ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false } => {
                 let mut w = write_header(FILL, writes.size() + 48);
                 timestamp.write(&mut w);
                 transaction.write(&mut w);
@@ -395,7 +433,13 @@ impl ShardEntry {
             }
             FILL => {
                 let (timestamp, transaction) = Wire::read(&mut r)?;
-                ShardEntry::Fill { timestamp, transaction, writes: Wire::read(&mut r)? }
+                let writes = Wire::read(&mut r)?;
+                ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false }
+            }
+            COMPRESSED_FILL if r.format() >= COMPRESSED_FILLS_SINCE => {
+                let (timestamp, transaction) = Wire::read(&mut r)?;
+                let writes = read_compressed(&mut r)?;
+                ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true }
             }
             FEED => ShardEntry::Feed(Wire::read(&mut r)?),
             FORMAT if r.format() > FormatVersion::BASE => ShardEntry::Format(r.format()),
@@ -421,6 +465,31 @@ impl ShardEntry {
 mod tests {
     use super::*;
     use basalt_base::{BucketId, InstanceId, TableId};
+
+    #[test]
+    fn compressed_fill_is_shorter_and_rejects_a_wrong_size() {
+        let write = |key: u8| RowWrite {
+            table: TableId(9),
+            bucket: BucketId(1),
+            key: vec![key].into(),
+            row: Some(vec![b' '; 100].into()),
+        };
+        let writes = WriteBlock::of(&Vec::from_iter((0..100).map(write)));
+        let transaction = TransactionId { instance: InstanceId(3), number: 7 };
+        let (size, timestamp) = (writes.size(), Timestamp(5));
+        let entry = ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true };
+        let bytes = entry.encode();
+        assert!(bytes.starts_with(&[4, 213]) && bytes.len() < size / 5, "{bytes:?}");
+        assert!(ShardEntry::adds_rows(&bytes));
+        assert_eq!(ShardEntry::timestamp(&bytes), Some(timestamp));
+        assert_eq!(ShardEntry::decode(bytes.clone()).unwrap(), entry);
+        // The size follows the header, the timestamp and the transaction.
+        for (at, change) in [(0, 7), (19, 1), (20, 1)] {
+            let mut damaged = bytes.to_vec();
+            damaged[at] ^= change;
+            assert!(ShardEntry::decode(damaged.into()).is_err(), "byte {at}");
+        }
+    }
 
     #[test]
     fn golden_bytes() {
@@ -500,6 +569,7 @@ mod tests {
                     timestamp: Timestamp(5),
                     transaction,
                     writes: WriteBlock::default(),
+                    is_compressed: false,
                 },
                 "02d2 0500000000000000 030201000000000000 00",
             ),
