@@ -7,6 +7,7 @@ use basalt_exec::Memory;
 use basalt_runtime::Mono;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableRef;
 
 use super::missing_writes::MissingWrites;
 use super::{
@@ -112,9 +113,11 @@ impl OpenTransaction {
     fn has_moved_tables(&self, shard: &ShardReplica) -> bool {
         shard.ledger.changed_since(self.bucket_changes, |bucket| {
             let mut tables = self.table_versions.keys().map(|table| shard.store.table(*table));
-            bucket == BucketId::GLOBAL
-                || self.draft.pins_buckets
-                || tables.any(|table| table.is_none_or(|table| table.buckets().contains(bucket)))
+            let has_bucket = |table: &TableRef| match table.is_global() {
+                true => bucket == BucketId::GLOBAL,
+                false => table.buckets().contains(bucket),
+            };
+            self.draft.pins_buckets || tables.any(|table| table.is_none_or(has_bucket))
         })
     }
 }

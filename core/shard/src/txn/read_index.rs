@@ -129,7 +129,7 @@ impl ReadIndex {
         self.buckets.insert(bucket);
     }
 
-    /// Records a scan of all `buckets` of a table.
+    /// Records a scan of all `buckets` of a sharded table.
     pub fn add_buckets(&mut self, buckets: TierBuckets) {
         if !self.scanned_buckets.contains(&buckets) {
             self.scanned_buckets.push(buckets);
@@ -138,7 +138,7 @@ impl ReadIndex {
 
     /// Returns whether the reads are invalid once `bucket` has arrived or left.
     pub fn depends_on(&self, bucket: BucketId) -> bool {
-        let is_in = |scanned: &TierBuckets| bucket == BucketId::GLOBAL || scanned.contains(bucket);
+        let is_in = |scanned: &TierBuckets| scanned.contains(bucket);
         self.buckets.contains(&bucket) || self.scanned_buckets.iter().any(is_in)
     }
 

@@ -342,6 +342,15 @@ mod tests {
     }
 
     #[test]
+    fn scan_of_a_sharded_table_does_not_depend_on_the_copy_of_the_global_tables() {
+        let mut reads = ReadSet::default();
+        reads.add_buckets(TierBuckets::of_default_tier(10));
+        assert!(reads.depends_on(BUCKET) && !reads.depends_on(BucketId::GLOBAL));
+        reads.add_bucket(BucketId::GLOBAL);
+        assert!(reads.depends_on(BucketId::GLOBAL));
+    }
+
+    #[test]
     fn validation_of_point_reads_ignores_the_writes_to_other_rows() {
         let mut store = new_store();
         let at = commit(&mut store, 0, [(0, Some((true, true)))]);
