@@ -399,6 +399,20 @@ fn write_of_an_unforeseen_size_skips_no_sequence_values() {
 }
 
 #[test]
+fn keys_of_most_of_the_memory_are_updated() {
+    let mut session = loaded_replica_set(1);
+    session.expect("update t set id = -id", "UPDATE 2400");
+    session.expect("select count(*), min(id), max(id) from t", "2400 | -2400 | -1\n");
+    check_clean(&mut session.world);
+    session.expect("update t set v = id", "UPDATE 2400");
+    session.expect("create unique index on t (v)", "CREATE INDEX");
+    session.expect("update t set v = -v", "UPDATE 2400");
+    session.expect("update t set v = v % 2399", "ERROR 23505");
+    session.expect("select count(*) from t where v = -id", "\n2400\n");
+    check_clean(&mut session.world);
+}
+
+#[test]
 fn rows_of_a_truncated_table_are_not_locked() {
     let mut session = small_replica_set(1);
     for level in ["serializable", "read committed"] {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::RowCheckStep;
 use basalt_plan::partition::{Leaf, Routing};
 use basalt_plan::procedural::{ChangedTable, ConflictTarget, RowChange};
@@ -29,6 +29,8 @@ use crate::{ExecContext, Memory};
 /// ones.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 const BATCHES_PER_LIMIT: usize = 8;
+/// The size in bytes up to which the keys of a command are checked together under any memory limit.
+const DEPENDENT_BATCH_BYTES_MIN: usize = 256 << 10;
 /// The number of a writer's first rows, after any of which the simulator may end a batch.
 const FORCED_BATCH_ROWS: u64 = 32;
 
@@ -47,7 +49,8 @@ pub struct WriteMode {
 /// The way in which the unique keys of a command's rows depend on each other.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum KeyDependence {
-    /// A row may take a key that a later row gives up, so keys are checked after the last row.
+    /// A row may take a key that a later row gives up, so keys are checked after the last row
+    /// if all changes fit in memory.
     #[default]
     Simultaneous,
     /// No row takes the key of another, so keys can be checked at any time.
@@ -400,9 +403,12 @@ impl<'p> TableWriter<'p> {
             RowChange::new(change.old, change.new),
             writes.read_after,
         )?;
-        let is_full = writes.queued_bytes >= batch_bytes(context.memory)
-            || self.should_release(writes.queued_bytes, context.memory);
-        if is_full && self.mode.keys != KeyDependence::Simultaneous {
+        if self.mode.keys == KeyDependence::Simultaneous {
+            return flush_dependent_keys(writes, context);
+        }
+        if writes.queued_bytes >= batch_bytes(context.memory)
+            || self.should_release(writes.queued_bytes, context.memory)
+        {
             writes.flush(context)?;
         }
         Ok(())
@@ -510,6 +516,27 @@ pub(super) fn upsert(
 /// Returns the size of the rows at which a procedural statement writes a batch.
 fn batch_bytes(memory: &Memory) -> usize {
     BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
+}
+
+/// Writes the queued changes of a command whose rows may take each other's keys, but only if the
+/// command would otherwise run out of memory. A row then cannot take a key that a later batch gives
+/// up, which is still more lenient than PostgreSQL's check after each row.
+fn flush_dependent_keys(writes: &mut StatementWrites<'_>, context: &ExecContext<'_>) -> SqlResult<()> {
+    // An oversized statement is already known not to fit.
+    let bytes_max = match writes.prepared.is_oversized() {
+        true => batch_bytes(context.memory),
+        false => context.memory.limit() / 2,
+    };
+    if writes.queued_bytes < bytes_max.max(DEPENDENT_BATCH_BYTES_MIN) {
+        return Ok(());
+    }
+    writes.flush(context).map_err(|error| match error.state {
+        SqlState::UniqueViolation => error.with_hint(
+            "A statement of this size checks its keys in batches, so a row cannot take a key \
+             that a later row gives up.",
+        ),
+        _ => error,
+    })
 }
 
 fn event_of(old: Option<&[Datum]>, new: Option<&[Datum]>) -> TriggerEvent {
