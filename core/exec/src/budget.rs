@@ -36,6 +36,10 @@ const SMALL_SESSION_BYTES: usize = 64 << 10;
 /// The memory, in bytes, that a superuser's session can reserve whatever the others hold.
 const SUPERUSER_BYTES: usize = 1 << 20;
 
+/// The hint for work that is too large by itself.
+pub(crate) const SIZE_LIMIT_HINT: &str =
+    "Process fewer rows at a time, or start the instances with more --memory.";
+
 /// The memory budget of an instance, a role or a session.
 #[derive(Debug)]
 pub struct Budget {
@@ -261,6 +265,8 @@ impl Budget {
         let (used, limit) = (self.used(), self.limit.get());
         let (sessions, hint) = match self.owner {
             Owner::Role => ("The role's sessions", "Raise basalt.memory_limit for the role."),
+            // A retry helps only if the other sessions hold what this one lacks.
+            _ if held > used => ("All sessions", SIZE_LIMIT_HINT),
             _ => ("All sessions", "Retry the statement."),
         };
         let detail =

@@ -7,7 +7,7 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_storage::{SpillFile, SpillSpace};
 use basalt_types::Datum;
 
-use crate::budget::{Budget, out_of_memory};
+use crate::budget::{Budget, SIZE_LIMIT_HINT, out_of_memory};
 use crate::spill::spool::{Spool, SpoolSpace};
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
@@ -206,7 +206,7 @@ impl Memory {
     #[cold]
     fn limit_error(&self) -> SqlError {
         let detail = format!("The statement needs more than {} bytes of memory.", self.limit);
-        out_of_memory().with_detail(detail)
+        out_of_memory().with_detail(detail).with_hint(SIZE_LIMIT_HINT)
     }
 
     /// Reserves `bytes` regardless of all limits, for memory that is bounded by other means.

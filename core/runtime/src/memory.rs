@@ -42,7 +42,7 @@ impl MemoryDemand {
     /// demand's admission threshold. The simulator's clients see only protocol messages, and match
     /// this text to tell which threshold was exceeded.
     pub fn detail_suffix(self) -> String {
-        format!("more exceed {} %", self.percent())
+        format!("more would exceed {}% of the limit.", self.percent())
     }
 }
 
@@ -93,9 +93,9 @@ impl MemoryUse {
         }
         crate::sometimes!("memory: request rejected by the leader");
         let detail = if fragmented {
-            format!("The process takes {resident} bytes, {held} of them in use, of {limit}.")
+            format!("The process takes {resident} of {limit} bytes, and {held} are in use.")
         } else {
-            format!("{held} of {limit} bytes are in use; {extra} {}", demand.detail_suffix())
+            format!("{held} of {limit} bytes are in use, and {extra} {}", demand.detail_suffix())
         };
         Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
             .with_detail(detail)
@@ -149,7 +149,7 @@ mod tests {
     fn fragmented_process_admits_only_deletes() {
         let full = MemoryUse { limit: 1000, counted: 300, held: 400, resident: 1001 };
         let refused = full.admit(wanted(1, MemoryDemand::Growth)).unwrap_err();
-        assert!(refused.fields.detail.unwrap().contains("1001 bytes, 400 of them in use"));
+        assert!(refused.fields.detail.unwrap().contains("1001 of 1000 bytes, and 400 are in use"));
         assert!(full.admit(wanted(1, MemoryDemand::Delete)).is_ok());
         assert!(
             MemoryUse { resident: 1000, ..full }.admit(wanted(1, MemoryDemand::Growth)).is_ok()

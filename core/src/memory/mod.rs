@@ -111,8 +111,8 @@ pub fn with_size_hint(error: SqlError, row_bytes: u64) -> SqlError {
     let rows = row_bytes.div_ceil(1 << 20);
     let limit = (rows * 100).div_ceil(RECOMMENDED_ROWS_PERCENT);
     error.with_hint(format!(
-        "{SIZE_HINT} {rows} MB. Start the instances with --memory {limit}M or more, add replica \
-         sets, or create the table with USING vinyl."
+        "{SIZE_HINT} {rows} MB. Start the instances with --memory {limit}M plus room for the \
+         remaining rows, add replica sets, or create the table with USING vinyl."
     ))
 }
 

@@ -73,6 +73,9 @@ const LONG_INPUT_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 32 << 10;
 /// The size in bytes of the packed rows at which they are inserted.
 const PACKED_BYTES_MAX: usize = 16 << 20;
+/// The free memory that inserting packed rows needs, as a multiple of their size. The write set and
+/// the transaction's buffer each have a larger copy.
+const PACKED_COPIES: usize = 6;
 /// The maximum number of packed rows per `INSERT`, as a multiple of the rows inserted before.
 const PACKED_GROWTH: u64 = 3;
 /// The number of rows from which a table is sent in pages.
@@ -560,6 +563,7 @@ impl CopyLoader<'_> {
             || !has_memory
             || self.pending_rows >= PACKED_GROWTH * self.received
             || self.pending_bytes >= PACKED_BYTES_MAX.min(statement_bytes / 4)
+            || self.pending_bytes * PACKED_COPIES >= self.memory.budget().free()
     }
 
     /// Returns the row count for the next `INSERT` when `left` rows remain: the largest power of
