@@ -15,6 +15,11 @@
 //!   A holds 1, waits for 2      B holds 2, requests 1      1 → A → 2 → B: a deadlock
 //! ```
 //! Cycles that span several leaders are found by the instance's distributed deadlock detector.
+//!
+//! A load can reference more parent rows than there is memory to lock. Beyond a threshold, the
+//! `KeyShare` locks of a transaction are therefore *escalated*: each request still waits for the
+//! holders of its row, but is then recorded as one lock on the table's rows in that bucket. Like
+//! the row locks that it replaces, it blocks only requests in `Update` mode.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -307,6 +312,10 @@ pub struct RowLocks {
     /// The sequence number of the latest wait by a transaction that may hold locks on other replica
     /// sets.
     latest_distributed_wait: u64,
+    /// The number of locks from which a transaction's `KeyShare` locks are escalated, if any.
+    pub(crate) escalation_threshold: Option<usize>,
+    /// Whether an escalated lock may be held.
+    has_bucket_locks: bool,
     work: WorkMeter,
 }
 
@@ -333,6 +342,11 @@ pub fn bucket_of(row: &LockKey) -> Option<BucketId> {
     Some(row.1).filter(|bucket| !is_pseudo_bucket(*bucket))
 }
 
+/// Returns the key of the escalated lock that covers `row`. No row has an empty primary key.
+fn bucket_key(row: &LockKey) -> LockKey {
+    (row.0, row.1, Key::new(&[]))
+}
+
 impl RowLocks {
     /// Creates an empty lock table that charges acquisitions and releases to `work`.
     pub fn with_work(work: &WorkMeter) -> RowLocks {
@@ -353,9 +367,24 @@ impl RowLocks {
             if request.mode == RowLock::Exclusion {
                 return self.excluding_lock(&request.key, transaction);
             }
+            if let Some(escalated) = self.bucket_conflict(&request, transaction) {
+                return Some(escalated);
+            }
             let lock = self.rows.get(&request.key)?;
             (!lock.is_available(transaction, request.mode)).then_some(request)
         })
+    }
+
+    /// Returns the request with which to wait for an escalated lock that keeps `transaction` from
+    /// taking `request`, if there is one.
+    #[inline]
+    fn bucket_conflict(&self, request: &LockRequest, transaction: Option<TransactionId>) -> Option<LockRequest> {
+        if !self.has_bucket_locks || request.mode != RowLock::Update {
+            return None;
+        }
+        let key = bucket_key(&request.key);
+        let is_held = !self.rows.get(&key)?.is_available(transaction, RowLock::Instant);
+        is_held.then_some(LockRequest { key, mode: RowLock::Instant, wait: request.wait })
     }
 
     /// Returns the locks in the [group](basalt_exec::constraints::exclusion_locks) of `key` that can conflict
@@ -461,8 +490,17 @@ impl RowLocks {
         locker: Locker,
     ) -> Option<LockRequest> {
         self.finish_release(locker.id);
-        requests.into_iter().find_map(|mut request| match request.mode {
+        requests.into_iter().find_map(|request| {
+            self.bucket_conflict(&request, Some(locker.id)).or_else(|| self.grant_one(request, locker))
+        })
+    }
+
+    /// Grants `request`, or returns the one to wait for. Ignores the escalated locks of others.
+    #[inline]
+    fn grant_one(&mut self, mut request: LockRequest, locker: Locker) -> Option<LockRequest> {
+        match request.mode {
             RowLock::Instant if self.rows.get(&request.key).is_none() => None,
+            RowLock::KeyShare if self.should_escalate(locker.id) => self.grant_escalated(request, locker),
             RowLock::Exclusion => {
                 self.excluding_lock(&request.key, Some(locker.id)).or_else(|| {
                     self.escalate(&mut request.key, locker.id);
@@ -470,7 +508,28 @@ impl RowLocks {
                 })
             }
             _ => self.grant(request, locker, false),
-        })
+        }
+    }
+
+    fn should_escalate(&self, transaction: TransactionId) -> bool {
+        self.escalation_threshold.is_some_and(|locks| self.held_by(transaction) >= locks)
+            || basalt_runtime::buggify!("transaction: a lock on a parent row is escalated early")
+    }
+
+    /// Grants the `KeyShare` lock `request` as a lock on its bucket, or returns it if it conflicts.
+    fn grant_escalated(&mut self, request: LockRequest, locker: Locker) -> Option<LockRequest> {
+        if let Some(lock) = self.rows.get(&request.key) {
+            if !lock.is_available(Some(locker.id), request.mode) {
+                return Some(request);
+            }
+            if lock.mode_of(locker.id).is_some() {
+                return None;
+            }
+        }
+        basalt_runtime::sometimes!("transaction: locks on parent rows are escalated");
+        self.has_bucket_locks = true;
+        // Any number of transactions can hold a lock in this mode, and others can wait for them all.
+        self.grant(LockRequest::new(bucket_key(&request.key), RowLock::Exclusion), locker, true)
     }
 
     /// Grants `request`, or returns it if it conflicts with another holder of the same key.
@@ -496,9 +555,11 @@ impl RowLocks {
         None
     }
 
-    /// Grants `requests`. Panics if one conflicts with another holder.
+    /// Grants `requests`, which were found to have no conflict. Panics if one conflicts with another
+    /// holder of its row.
     pub fn acquire(&mut self, requests: impl IntoIterator<Item = LockRequest>, locker: Locker) {
-        let conflict = self.acquire_until_conflict(requests, locker);
+        self.finish_release(locker.id);
+        let conflict = requests.into_iter().find_map(|request| self.grant_one(request, locker));
         assert!(conflict.is_none(), "row is locked by another transaction");
     }
 
@@ -516,6 +577,11 @@ impl RowLocks {
     /// Returns the strongest mode in which `transaction` has locked `key`, if it has.
     pub fn mode_held(&self, key: &LockKey, transaction: TransactionId) -> Option<RowLock> {
         self.rows.get(key)?.mode_of(transaction)
+    }
+
+    /// Returns whether `transaction` holds an escalated lock that covers the row `key`.
+    pub fn holds_bucket_of(&self, key: &LockKey, transaction: TransactionId) -> bool {
+        self.has_bucket_locks && self.mode_held(&bucket_key(key), transaction).is_some()
     }
 
     /// Returns whether `transaction` has locked a row of `table`.
@@ -664,6 +730,7 @@ impl RowLocks {
         if let Some(held) = self.held.remove(&transaction) {
             let is_slow = basalt_runtime::buggify!("transaction: one lock is released at once");
             self.release_some(transaction, held, if is_slow { 1 } else { RELEASES_PER_TURN });
+            self.has_bucket_locks &= self.rows.len > 0;
         }
     }
 
@@ -849,6 +916,31 @@ mod tests {
 
     fn request(key: &str, mode: RowLock) -> LockRequest {
         LockRequest::new((TableId(1), BucketId(1), Key::new(key.as_bytes())), mode)
+    }
+
+    #[test]
+    fn escalated_lock_blocks_only_the_removal_of_keys_in_its_bucket() {
+        let mut locks = RowLocks { escalation_threshold: Some(2), ..RowLocks::default() };
+        let (loader, second, other) = (locker(1, 1), locker(2, 1), locker(3, 1));
+        let refer = |keys: &[&str]| Vec::from_iter(keys.iter().map(|key| request(key, RowLock::KeyShare)));
+        locks.acquire([request("z", RowLock::Update)], other);
+        for holder in [loader, second] {
+            let blocked = locks.acquire_until_conflict(refer(&["a", "b", "c", "d", "z"]), holder);
+            assert_eq!(blocked, Some(request("z", RowLock::KeyShare)));
+            assert_eq!(locks.held_by(holder.id), 3);
+        }
+        let delete = request("d", RowLock::Update);
+        let elsewhere = LockRequest::new((TableId(1), BucketId(2), Key::new(b"d")), RowLock::Update);
+        assert_eq!(locks.first_conflict([request("d", RowLock::NoKeyUpdate), elsewhere], None), None);
+        let blocked = locks.acquire_until_conflict([delete.clone()], other).unwrap();
+        let spawner = Spawner::default();
+        let _wait = locks.wait(&spawner, blocked, other).unwrap();
+        assert!(locks.wait(&spawner, request("z", RowLock::KeyShare), loader).is_err());
+        locks.release(loader.id);
+        assert!(locks.has_waiters());
+        assert_eq!(locks.first_conflict([delete.clone()], Some(second.id)), None);
+        locks.release(second.id);
+        assert!(!locks.has_waiters() && locks.first_conflict([delete], None).is_none());
     }
 
     /// Runs script lines of the form `transaction command row` and returns each line's result and

@@ -576,6 +576,14 @@ impl Transactions {
         Transactions { entry_rows: Some(rows), ..self }
     }
 
+    /// Sets the memory in bytes of a transaction's row locks from which those on parent rows are
+    /// [escalated](crate::row_locks).
+    #[must_use]
+    pub fn with_lock_memory(mut self, bytes: usize) -> Transactions {
+        self.locks.escalation_threshold = Some(bytes / LOCK_BYTES);
+        self
+    }
+
     /// Allocates a transaction id without registering it, as needed for lock waits. `instance` is
     /// the local instance.
     pub fn next_id(&mut self, instance: InstanceId) -> TransactionId {

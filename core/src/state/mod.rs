@@ -157,7 +157,8 @@ impl State {
         let cold = ColdState::new(disk, config.limits.cold, rng.fork("cold files"), work);
         let boot = BootId(rng.fork("requests").next_u64());
         let transactions = Transactions::new(rng.fork("transactions").next_u64(), work)
-            .with_entry_rows(config.limits.entry_rows);
+            .with_entry_rows(config.limits.entry_rows)
+            .with_lock_memory(config.limits.statement_memory / 4);
         State {
             memory: MemoryState::new(config.limits.working_memory),
             plugins: Rc::new(PluginState::new(config.tier.clone())),

@@ -413,6 +413,28 @@ fn keys_of_most_of_the_memory_are_updated() {
 }
 
 #[test]
+fn load_references_more_parents_than_it_can_lock() {
+    for level in ["serializable", "read committed"] {
+        let mut session = small_replica_set(1);
+        let create = "create table p (id int primary key, n int);
+            create table c (id int primary key, p int references p)";
+        session.expect(create, "CREATE TABLE");
+        session.expect("insert into p select generate_series(1, 20000)", "INSERT 0 20000");
+        session.run(&format!("begin isolation level {level}"));
+        let load = "insert into c select g, g from generate_series(1, 20000) g";
+        session.expect(load, "INSERT 0 20000");
+        let world = &mut session.world;
+        world.connect(0, OTHER);
+        world.expect(0, OTHER, &[("update p set n = 1 where id = 19999", "UPDATE 1")]);
+        assert!(!world.returns(0, OTHER, "delete from p where id = 19999", "DELETE"));
+        session.expect("commit", "COMMIT");
+        step_until(&mut session.world, |world| world.is_ready(0, OTHER));
+        let response = session.world.response(0, OTHER).unwrap().0;
+        assert!(response.contains("23503"), "{level}: {response}");
+    }
+}
+
+#[test]
 fn rows_of_a_truncated_table_are_not_locked() {
     let mut session = small_replica_set(1);
     for level in ["serializable", "read committed"] {

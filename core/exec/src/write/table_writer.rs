@@ -514,7 +514,7 @@ pub(super) fn upsert(
 }
 
 /// Returns the size of the rows at which a procedural statement writes a batch.
-fn batch_bytes(memory: &Memory) -> usize {
+pub(super) fn batch_bytes(memory: &Memory) -> usize {
     BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
 }
 

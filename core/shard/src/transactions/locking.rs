@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | written rows | the first [`WRITE_LOCKS_MAX`] | all |
 //! | selected rows and constraint locks | all | all |
+//! | parent rows, beyond a threshold | [by bucket](crate::row_locks) | by bucket |
 //!
 //! A serializable transaction can leave written rows unlocked, because validation detects their
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks

@@ -9,6 +9,11 @@ use super::{LOCK_BYTES, Transactions, transaction_lost, write_position};
 use crate::replica::{ShardReplica, TURN_BYTES};
 use crate::txn::ReadSet;
 
+/// The existence checks of a transaction are widened to whole tables once they take its memory
+/// limit divided by this number, or `PRESENCE_BYTES_MAX`, which can still be freed in one turn.
+const PRESENCE_DIVISOR: usize = 8;
+const PRESENCE_BYTES_MAX: usize = 32 << 20;
+
 impl Transactions {
     /// Records the reads of a statement that another instance coordinates. They are kept apart from
     /// the read set, so that they can be discarded if the attempt is retried.
@@ -116,6 +121,8 @@ impl Transactions {
             // The batch is a delayed one from the attempt that is being rolled back.
             return Err(transaction_lost());
         }
+        let presence_bytes = (open.memory.limit() / PRESENCE_DIVISOR).min(PRESENCE_BYTES_MAX);
+        open.reads.widen_presences(presence_bytes);
         let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;

@@ -215,6 +215,25 @@ impl ReadIndex {
         }
     }
 
+    /// Replaces the existence checks with reads of the existence of all rows in their tables, if
+    /// they take more than `bytes_max` bytes.
+    pub fn widen_presences(&mut self, bytes_max: usize) {
+        let is_forced = || basalt_runtime::buggify!("transaction: existence checks are widened early");
+        if self.presences.is_empty() || self.presence_bytes() <= bytes_max && !is_forced() {
+            return;
+        }
+        basalt_runtime::sometimes!("transaction: existence checks are widened to their tables");
+        self.presence_key_bytes = 0;
+        let presences = std::mem::take(&mut self.presences);
+        for table in presences.into_iter().map(|(table, ..)| table).dedup() {
+            self.add_range(ReadSource { table, index: None, columns: ColumnSet::NONE }, &[], None);
+        }
+    }
+
+    fn presence_bytes(&self) -> usize {
+        self.presences.len() * size_of::<(TableId, BucketId, Key)>() + self.presence_key_bytes as usize
+    }
+
     /// Merges another read set into this one.
     pub fn absorb(&mut self, mut other: ReadIndex) {
         merge_sets(&mut self.buckets, other.buckets);
@@ -251,8 +270,7 @@ impl ReadIndex {
             ranges.ends.len() * size_of::<(Key, RangeEnd)>() + ranges.key_bytes as usize
         };
         self.ranges.values().chain(self.searches.values()).map(of).sum::<usize>()
-            + self.presences.len() * size_of::<(TableId, BucketId, Key)>()
-            + self.presence_key_bytes as usize
+            + self.presence_bytes()
             + self.buckets.len() * size_of::<BucketId>()
     }
 

@@ -190,6 +190,15 @@ impl ReadSet {
         self.index.iter_mut().for_each(|index| index.widen_dropped_indexes(table));
     }
 
+    /// Replaces the existence checks with reads of the existence of all rows in their tables, if
+    /// they take more than `bytes_max` bytes.
+    #[inline]
+    pub fn widen_presences(&mut self, bytes_max: usize) {
+        if let Some(index) = &mut self.index {
+            index.widen_presences(bytes_max);
+        }
+    }
+
     /// Merges another read set into this one.
     #[inline(always)]
     pub fn absorb(&mut self, ReadSet { points, key_bytes, index }: ReadSet) {
@@ -348,6 +357,24 @@ mod tests {
         assert!(reads.depends_on(BUCKET) && !reads.depends_on(BucketId::GLOBAL));
         reads.add_bucket(BucketId::GLOBAL);
         assert!(reads.depends_on(BucketId::GLOBAL));
+    }
+
+    #[test]
+    fn widened_existence_checks_conflict_with_deletes_but_not_with_updates() {
+        let mut store = new_store();
+        let at = commit(&mut store, 0, (0..100).map(|key| (key, Some((true, true)))));
+        let (_pin, mut reads) = (store.pin(AsOf::ts(Timestamp(at))), ReadSet::default());
+        for key in 0..100_u16 {
+            reads.add_presence(TABLE, BUCKET, &key.to_be_bytes());
+        }
+        let before = reads.bytes();
+        reads.widen_presences(0);
+        assert!(reads.bytes() < before);
+        let last = commit(&mut store, at, [(99, Some((false, false)))]);
+        assert!(reads.is_valid_since(&store, Timestamp(at)));
+        assert!(reads.conflicts_with(&store, &write((98, None)), Timestamp(at)));
+        commit(&mut store, last, [(98, None)]);
+        assert!(!reads.is_valid_since(&store, Timestamp(at)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
 pub use checks::KeyTaskExec;
 
 use super::foreign_keys::KeyQueue;
-use super::table_writer::{KeyDependence, TableWriter};
+use super::table_writer::{KeyDependence, TableWriter, batch_bytes};
 use super::triggers::{QueuedTrigger, is_after_row};
 use super::{StatementWrites, exclusions};
 use crate::operator::Row;
@@ -145,7 +145,9 @@ pub(super) fn enforce_keys_early<'p>(
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
     let Some(plan) = &writes.prepared.foreign_keys else { return Ok(()) };
-    if !writer.should_release(writes.key_bytes, context.memory) {
+    if writes.key_bytes < batch_bytes(context.memory)
+        && !writer.should_release(writes.key_bytes, context.memory)
+    {
         return Ok(());
     }
     // In a cycle, a row could reference, or be changed through, a later row.
