@@ -677,7 +677,12 @@ impl ShardReplica {
     }
 
     /// Like [`ShardReplica::append`], for an `entry` whose writes take `bytes` when uncompressed.
-    fn append_with_size(&mut self, now: Now, entry: Bytes, bytes: usize) -> Result<LogIndex, ProposeError> {
+    fn append_with_size(
+        &mut self,
+        now: Now,
+        entry: Bytes,
+        bytes: usize,
+    ) -> Result<LogIndex, ProposeError> {
         assert!(self.may_serve(now), "write proposed while the replica may not serve");
         self.store.work().add(WorkKind::Code, bytes);
         let index = self.group.propose(entry)?;

@@ -378,7 +378,11 @@ impl RowLocks {
     /// Returns the request with which to wait for an escalated lock that keeps `transaction` from
     /// taking `request`, if there is one.
     #[inline]
-    fn bucket_conflict(&self, request: &LockRequest, transaction: Option<TransactionId>) -> Option<LockRequest> {
+    fn bucket_conflict(
+        &self,
+        request: &LockRequest,
+        transaction: Option<TransactionId>,
+    ) -> Option<LockRequest> {
         if !self.has_bucket_locks || request.mode != RowLock::Update {
             return None;
         }
@@ -491,7 +495,8 @@ impl RowLocks {
     ) -> Option<LockRequest> {
         self.finish_release(locker.id);
         requests.into_iter().find_map(|request| {
-            self.bucket_conflict(&request, Some(locker.id)).or_else(|| self.grant_one(request, locker))
+            self.bucket_conflict(&request, Some(locker.id))
+                .or_else(|| self.grant_one(request, locker))
         })
     }
 
@@ -500,7 +505,9 @@ impl RowLocks {
     fn grant_one(&mut self, mut request: LockRequest, locker: Locker) -> Option<LockRequest> {
         match request.mode {
             RowLock::Instant if self.rows.get(&request.key).is_none() => None,
-            RowLock::KeyShare if self.should_escalate(locker.id) => self.grant_escalated(request, locker),
+            RowLock::KeyShare if self.should_escalate(locker.id) => {
+                self.grant_escalated(request, locker)
+            }
             RowLock::Exclusion => {
                 self.excluding_lock(&request.key, Some(locker.id)).or_else(|| {
                     self.escalate(&mut request.key, locker.id);
@@ -922,7 +929,8 @@ mod tests {
     fn escalated_lock_blocks_only_the_removal_of_keys_in_its_bucket() {
         let mut locks = RowLocks { escalation_threshold: Some(2), ..RowLocks::default() };
         let (loader, second, other) = (locker(1, 1), locker(2, 1), locker(3, 1));
-        let refer = |keys: &[&str]| Vec::from_iter(keys.iter().map(|key| request(key, RowLock::KeyShare)));
+        let refer =
+            |keys: &[&str]| Vec::from_iter(keys.iter().map(|key| request(key, RowLock::KeyShare)));
         locks.acquire([request("z", RowLock::Update)], other);
         for holder in [loader, second] {
             let blocked = locks.acquire_until_conflict(refer(&["a", "b", "c", "d", "z"]), holder);
@@ -930,8 +938,12 @@ mod tests {
             assert_eq!(locks.held_by(holder.id), 3);
         }
         let delete = request("d", RowLock::Update);
-        let elsewhere = LockRequest::new((TableId(1), BucketId(2), Key::new(b"d")), RowLock::Update);
-        assert_eq!(locks.first_conflict([request("d", RowLock::NoKeyUpdate), elsewhere], None), None);
+        let elsewhere =
+            LockRequest::new((TableId(1), BucketId(2), Key::new(b"d")), RowLock::Update);
+        assert_eq!(
+            locks.first_conflict([request("d", RowLock::NoKeyUpdate), elsewhere], None),
+            None
+        );
         let blocked = locks.acquire_until_conflict([delete.clone()], other).unwrap();
         let spawner = Spawner::default();
         let _wait = locks.wait(&spawner, blocked, other).unwrap();

@@ -435,6 +435,22 @@ fn load_references_more_parents_than_it_can_lock() {
 }
 
 #[test]
+fn after_triggers_fire_for_rows_that_take_most_of_the_memory() {
+    let mut session = loaded_replica_set(1);
+    let create = "create sequence s;
+        create function f() returns trigger language plpgsql as $$ begin
+            if new.v = old.v + 1 and new.note = old.note then perform nextval('s'); end if;
+            return null;
+        end $$;
+        create trigger counter after update on t for each row execute function f()";
+    session.expect(create, "CREATE TRIGGER");
+    session.expect("update t set v = v + 1", "UPDATE 2400");
+    session.expect("select currval('s')", "\n2400\n");
+    session.expect(TOTALS, UPDATED);
+    check_clean(&mut session.world);
+}
+
+#[test]
 fn rows_of_a_truncated_table_are_not_locked() {
     let mut session = small_replica_set(1);
     for level in ["serializable", "read committed"] {

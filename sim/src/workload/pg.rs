@@ -756,7 +756,12 @@ mod tests {
             [add, delete, drop, read].map(|op| is_explained(tight, code, op, "exceed 85 %"))
         };
         assert_eq!(all(TightLimit::Rows, "53200"), [true, false, false, false]);
-        assert!(is_explained(TightLimit::Rows, "53200", delete, "9 more would exceed 95% of the limit."));
+        assert!(is_explained(
+            TightLimit::Rows,
+            "53200",
+            delete,
+            "9 more would exceed 95% of the limit."
+        ));
         assert_eq!(all(TightLimit::Rows, "54000"), [false; 4]);
         assert_eq!(all(TightLimit::Unreplicated, "53200"), [true, true, true, false]);
         assert_eq!(all(TightLimit::Unreplicated, "54000"), [false; 4]);

@@ -60,8 +60,7 @@ impl RowStore {
             self.first.push(row);
             if memory.should_spill(self.bytes) {
                 basalt_runtime::sometimes!("exec: the rows of a WITH query are spooled");
-                self.spilled =
-                    memory.spool().map(|spool| SpilledRows::new(spool, self.first.len()));
+                self.spill_above(0, memory);
             }
             return Ok(());
         };
@@ -73,6 +72,23 @@ impl RowStore {
         memory.release(spilled.last_bytes);
         self.bytes -= spilled.last_bytes;
         spilled.end_block()
+    }
+
+    /// Sends all later rows to a temporary file if the rows so far take more than `bytes_max` bytes.
+    pub fn spill_above(&mut self, bytes_max: usize, memory: &Memory) {
+        if self.spilled.is_none() && self.bytes > bytes_max {
+            self.spilled = memory.spool().map(|spool| SpilledRows::new(spool, self.first.len()));
+        }
+    }
+
+    /// Returns the row at the position `at`, which must exist.
+    pub fn poll_row(&mut self, at: usize, memory: &Memory) -> Poll<SqlResult<&Row>> {
+        match &mut self.spilled {
+            Some(spilled) if at >= self.first.len() => {
+                spilled.poll_rows(at, memory).map_ok(|rows| &rows[0])
+            }
+            _ => Poll::Ready(Ok(&self.first[at])),
+        }
     }
 
     /// Returns `Ready` once no block waits to be written.

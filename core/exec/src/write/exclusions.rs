@@ -17,18 +17,30 @@ use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTimi
 
 use super::triggers::TriggerQueue;
 use crate::ExecContext;
+use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::procedural::DeferredTrigger;
+
+/// The size in bytes of the rows that are locked and searched for together.
+const BATCH_BYTES: usize = 2 << 20;
 
 /// Enforces the constraints for the changes in `queue` that are not yet checked. They are written.
 pub fn enforce(queue: &mut TriggerQueue, context: &ExecContext<'_>) -> SqlResult<()> {
     for group in &mut queue.groups {
         let first = std::mem::replace(&mut group.checked_changes, group.changes.len());
         for plan in &group.table.exclusions {
-            let rows: Vec<_> = group.changes[first..]
-                .iter()
-                .filter_map(|change| row_to_check(plan, change))
-                .collect();
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            for at in first..group.checked_changes {
+                context.sql_runner()?.charge(1)?;
+                if let Some(row) = row_to_check(plan, &group.changes.get(at, context)?) {
+                    bytes += row_bytes(&row);
+                    rows.push(row);
+                }
+                if bytes >= BATCH_BYTES {
+                    enforce_one(&group.table, plan, std::mem::take(&mut rows), context)?;
+                    bytes = 0;
+                }
+            }
             if !rows.is_empty() {
                 enforce_one(&group.table, plan, rows, context)?;
             }

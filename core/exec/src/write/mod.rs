@@ -21,8 +21,10 @@
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
 //! | `change_order` | the order in which subscribers receive the changes |
+//! | `change_list` | the changes that are kept for the end of the statement |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
+mod change_list;
 mod change_map;
 pub mod change_order;
 pub(super) mod exclusion;

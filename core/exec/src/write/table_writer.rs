@@ -521,7 +521,10 @@ pub(super) fn batch_bytes(memory: &Memory) -> usize {
 /// Writes the queued changes of a command whose rows may take each other's keys, but only if the
 /// command would otherwise run out of memory. A row then cannot take a key that a later batch gives
 /// up, which is still more lenient than PostgreSQL's check after each row.
-fn flush_dependent_keys(writes: &mut StatementWrites<'_>, context: &ExecContext<'_>) -> SqlResult<()> {
+fn flush_dependent_keys(
+    writes: &mut StatementWrites<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
     // An oversized statement is already known not to fit.
     let bytes_max = match writes.prepared.is_oversized() {
         true => batch_bytes(context.memory),

@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan};
-use basalt_plan::procedural::{BoundTrigger, ChangedTable, RowChange};
+use basalt_plan::procedural::{BoundTrigger, ChangedTable};
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerTiming};
 use basalt_types::{Datum, Record};
 
+use super::change_list::ChangeList;
 use super::write_set::Change;
 use crate::ExecContext;
 use crate::operator::Row;
@@ -78,7 +79,7 @@ pub(super) struct Group {
     /// The columns that any of the updates assigns.
     columns: Vec<ColumnIndex>,
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
-    pub changes: Vec<RowChange>,
+    pub changes: ChangeList,
     keeps_changes: bool,
     /// Whether a trigger for the event [precedes the foreign keys](precedes_foreign_keys).
     pub has_early_triggers: bool,
@@ -142,7 +143,7 @@ impl TriggerQueue {
                 table: table.clone(),
                 event,
                 columns: Vec::new(),
-                changes: Vec::new(),
+                changes: ChangeList::new(event),
                 keeps_changes: !table.exclusions.is_empty()
                     || table.triggers.iter().any(needs_rows),
                 has_early_triggers: (table.triggers.iter()).any(|trigger| {
@@ -244,8 +245,7 @@ impl TriggerQueue {
             }
         }
         (group.early_triggers, group.transition_limit) = (early_triggers, limit);
-        old.into_iter().chain(new).try_for_each(|row| context.memory.reserve_row(row))?;
-        group.changes.push(RowChange::new(old, new));
+        group.changes.push(change, context)?;
         Ok(self.queue.len() > queued_before)
     }
 
@@ -311,14 +311,15 @@ impl TriggerQueue {
                 group.fire_for_statement(TriggerTiming::After, context)?;
                 continue;
             };
-            let (trigger, change) = (&group.table.triggers[number], &group.changes[change]);
+            let (trigger, change) =
+                (&group.table.triggers[number], group.changes.get(change, context)?);
             if trigger.def.constraint.is_some() {
                 sql_runner.fire_or_defer(DeferredTrigger {
                     table: group.table.table.clone(),
                     trigger: trigger.def.clone(),
                     event: group.event,
                     row_type: group.table.row_type,
-                    change: change.clone(),
+                    change,
                     recheck: None,
                 })?;
                 continue;
@@ -444,7 +445,8 @@ impl Group {
         for (name, is_new) in [(&trigger.def.old_table, false), (&trigger.def.new_table, true)] {
             let Some(name) = name.clone() else { continue };
             let mut rows = Vec::with_capacity(self.changes.len());
-            for change in &self.changes {
+            for at in 0..self.changes.len() {
+                let change = self.changes.get(at, context)?;
                 let Some(row) = (if is_new { &change.new } else { &change.old }) else { continue };
                 let value = Datum::Record(Record::new(*row_type, visible(table, row)));
                 context.memory.reserve(value.memory_bytes())?;

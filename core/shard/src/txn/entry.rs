@@ -285,7 +285,9 @@ impl ShardEntry {
     pub fn adds_rows(bytes: &[u8]) -> bool {
         let is_commit = matches!(bytes.get(1..3), Some([6, 1]));
         let is_fill = matches!(bytes.get(1), Some(&(FILL | COMPRESSED_FILL)));
-        is_commit || is_fill || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | STAGED_INTENTS)))
+        is_commit
+            || is_fill
+            || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | STAGED_INTENTS)))
     }
 
     /// Returns whether an encoded entry, which may be empty, has intents.

@@ -218,7 +218,8 @@ impl ReadIndex {
     /// Replaces the existence checks with reads of the existence of all rows in their tables, if
     /// they take more than `bytes_max` bytes.
     pub fn widen_presences(&mut self, bytes_max: usize) {
-        let is_forced = || basalt_runtime::buggify!("transaction: existence checks are widened early");
+        let is_forced =
+            || basalt_runtime::buggify!("transaction: existence checks are widened early");
         if self.presences.is_empty() || self.presence_bytes() <= bytes_max && !is_forced() {
             return;
         }
@@ -231,7 +232,8 @@ impl ReadIndex {
     }
 
     fn presence_bytes(&self) -> usize {
-        self.presences.len() * size_of::<(TableId, BucketId, Key)>() + self.presence_key_bytes as usize
+        self.presences.len() * size_of::<(TableId, BucketId, Key)>()
+            + self.presence_key_bytes as usize
     }
 
     /// Merges another read set into this one.
