@@ -21,6 +21,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`operator`], [`time_slice`] | the operator interface and time slices |
+//! | [`mod@open`] | the construction of the operators for a plan |
 //! | [`operators`] | scans, joins, grouping, sorting, windows, subqueries and row locking |
 //! | `vectorized` | column-at-a-time execution |
 //! | [`mod@write`] | the write pipeline, and the rewriting of rows for `ALTER TABLE` |
@@ -50,6 +51,7 @@ pub mod constraints;
 pub mod global_index;
 pub mod key_encoding;
 pub mod memory;
+pub mod open;
 pub mod operator;
 pub mod operators;
 pub mod procedural;
@@ -97,9 +99,9 @@ use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{self, Fragment, FragmentRef};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowRef, RowWrite};
-use operator::{ExecNode, Operator, Row, open};
+use open::open;
+use operator::{BatchOutput, ExecNode, Operator, Row};
 use operators::subquery::SubqueryExec;
-use operators::vectorized_plan::BatchOutput;
 use remote::exchange::GatherExec;
 use spill::row_store::{RowStore, StoreSink};
 use vectorized::RowCopies;
@@ -126,7 +128,7 @@ pub struct ExecContext<'a> {
     pub kept_tables: Option<&'a KeptTables>,
     /// The state of a subplan's execution that shares round trips with others, or `None` if reads
     /// wait for their rows.
-    pub interleaving: Option<&'a operators::subplan::Interleaving>,
+    pub interleaving: Option<&'a operators::interleaving::Interleaving>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub procedural: Option<&'a dyn procedural::ProceduralContext>,
 }

@@ -1,8 +1,8 @@
-//! The pull-based (Volcano-style) operator interface, and the simple operators.
+//! The pull-based (Volcano-style) operator interface.
 //!
 //! Each operator returns a batch of rows per call and pulls from its inputs. When the statement's
 //! time slice runs out, an operator returns `Pending` and keeps its state, so that the next call
-//! resumes where it stopped.
+//! resumes where it stopped. [`open`](mod@crate::open) builds the operators for a plan.
 
 use std::task::{Poll, ready};
 
@@ -10,35 +10,13 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
-use basalt_plan::fragment::FragmentRef;
 use basalt_plan::logical::SortKey;
-use basalt_plan::physical::{LockPhase, TableScan, TopN};
+use basalt_plan::physical::{TableScan, TopN};
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::memory::row_bytes;
-use crate::operators::adaptive_sort::AdaptiveSortExec;
-use crate::operators::aggregate::HashAggregateExec;
-use crate::operators::append::AppendExec;
-use crate::operators::apply::ApplyExec;
-use crate::operators::count_star::CountExec;
-use crate::operators::cte::CteScanExec;
-use crate::operators::cursor_locks::CursorLocksExec;
-use crate::operators::join::{HashJoinExec, NestedLoopJoinExec};
-use crate::operators::key_filter::KeyFilter;
-use crate::operators::lock_rows::LockRowsExec;
-use crate::operators::mark_join::MarkJoinExec;
-use crate::operators::ordered::Runs;
-use crate::operators::project_set::ProjectSetExec;
-use crate::operators::recursive_cte::RecursiveUnionExec;
-use crate::operators::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
-use crate::operators::set_op::{DistinctExec, SetOpExec};
-use crate::operators::sort::SortExec;
-use crate::operators::vectorized_plan::BatchOutput;
-use crate::operators::window::WindowExec;
-use crate::remote::exchange::{GatherExec, ReceiveExec};
-use crate::remote::prefetch::{Lookahead, announce_nextval};
 use crate::vectorized::RowCopies;
+use crate::vectorized::key_filter::KeyFilter;
 
 /// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
@@ -168,8 +146,35 @@ pub fn rows_for_groups(count: usize, input: &Physical, groups: f64) -> usize {
     (count as f64 * per_group.clamp(1.0, GROUP_ROWS_MAX)) as usize
 }
 
+/// Returns the number of rows of `left` that are expected to yield `count` rows of a join with
+/// `joined_rows` in total. It is at most `count`, because an estimate may be far too low.
+pub fn left_rows_for(count: usize, left: &Physical, joined_rows: f64) -> usize {
+    let left_rows = left.estimated_rows();
+    if left_rows == 0.0 || left_rows >= joined_rows {
+        return count;
+    }
+    (count as f64 * left_rows / joined_rows).ceil() as usize
+}
+
 /// A row of decoded values.
 pub type Row = Vec<Datum>;
+
+/// The result of reading one batch: a value computed in vectorized form, or plain rows as a fallback.
+pub enum BatchOutput<T> {
+    /// The value that the caller's closure computed from a whole batch.
+    Batch(T),
+    /// Plain rows, possibly none, from a batch that could not be processed in vectorized form.
+    Rows(Vec<Row>),
+}
+
+impl BatchOutput<RowCopies> {
+    pub fn row_count(&self) -> usize {
+        match self {
+            BatchOutput::Batch(rows) => rows.len(),
+            BatchOutput::Rows(rows) => rows.len(),
+        }
+    }
+}
 
 /// A node of an executing query plan.
 pub trait Operator {
@@ -323,12 +328,10 @@ impl<'p> ExecNode<'p> {
         self.operator.keep_keys(column, filter);
     }
 
-    /// Prepares another execution of a plan that was [opened](open) without a limit.
-    pub fn rewind(&mut self) {
+    /// See [`Operator::rewind`].
+    pub fn rewind(&mut self) -> bool {
         self.started = false;
-        if !self.operator.rewind() {
-            *self = open(self.plan);
-        }
+        self.operator.rewind()
     }
 
     /// See [`Operator::keep_first`].
@@ -352,157 +355,6 @@ impl<'p> ExecNode<'p> {
     }
 }
 
-/// Builds the operator tree for a plan.
-pub fn open(plan: &Physical) -> ExecNode<'_> {
-    open_with_limit(plan, false)
-}
-
-/// Builds the operator tree for a plan. `is_limited` means that the consumer may stop early. The
-/// topmost scans, filters, projections and mark joins then evaluate volatile expressions and
-/// correlated subqueries only for requested rows, so that `SELECT nextval('s') FROM t LIMIT 1`
-/// consumes one value.
-pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
-    let operator: Box<dyn Operator + '_> = match plan {
-        Physical::Scan(scan) => Box::new(TableScanExec::new(scan, is_limited)),
-        Physical::VirtualScan(scan) => Box::new(VirtualScanExec::new(scan)),
-        Physical::Series(series) => Box::new(SeriesScanExec::new(series)),
-        Physical::CteScan(shared) => Box::new(CteScanExec::new(shared.param)),
-        Physical::RecursiveUnion(node) => Box::new(RecursiveUnionExec::new(node)),
-        Physical::Values { rows } => {
-            Box::new(ValuesExec { rows, at: 0, deferred_error: DeferredError::default() })
-        }
-        Physical::Filter { input, condition }
-            if !condition.reads_columns() && !condition.is_volatile() =>
-        {
-            Box::new(crate::operators::gate::GateExec::new(input, condition, is_limited))
-        }
-        Physical::Filter { input, condition } => {
-            Box::new(FilterExec::new(input, condition, is_limited))
-        }
-        Physical::Project { input, exprs } => {
-            // The `currval` of a row must see the `nextval` that this node calls for earlier rows.
-            let is_limited = is_limited
-                || exprs.iter().any(Expr::has_side_effects) && reads_sequence_state(input);
-            Box::new(ProjectExec {
-                input: open_with_limit(input, is_limited),
-                exprs,
-                pending: Vec::new().into_iter(),
-                deferred_error: DeferredError::default(),
-                row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
-                lookahead: None,
-            })
-        }
-        Physical::HashJoin(join) => Box::new(HashJoinExec::new(join)),
-        Physical::NestedLoop(join) => Box::new(NestedLoopJoinExec::new(join)),
-        Physical::DependentJoin(join) => Box::new(ApplyExec::new(join)),
-        Physical::Mark(mark) => {
-            Box::new(MarkJoinExec::new(mark, open_with_limit(&mark.input, is_limited), is_limited))
-        }
-        Physical::ProjectSet(expand) => Box::new(ProjectSetExec::new(expand)),
-        Physical::Aggregate(node) => match CountExec::new(node) {
-            Some(count) => Box::new(count),
-            None => Box::new(HashAggregateExec::new(node)),
-        },
-        Physical::Motion(motion) => Box::new(GatherExec::new(FragmentRef::Motion(motion))),
-        Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
-        Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
-        Physical::Distinct { input, columns, rows } => {
-            Box::new(DistinctExec::new(open(input), columns, *rows))
-        }
-        Physical::Sort { input, keys, top: Some(top @ TopN { alternative: Some(other), .. }) } => {
-            Box::new(AdaptiveSortExec::new(input, keys, top, other))
-        }
-        Physical::Sort { input, keys, top } => {
-            Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))
-        }
-        Physical::LockRows { input, tables, phase: LockPhase::Fetch, .. } => {
-            Box::new(CursorLocksExec::new(input, tables))
-        }
-        Physical::LockRows { input, tables, top, phase } => {
-            Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
-        }
-        Physical::Limit { input, limit, offset } => {
-            let expected = if is_limited { 0 } else { usize::MAX };
-            let (input, limit, offset) =
-                (open_with_limit(input, true), limit.as_ref(), offset.as_ref());
-            Box::new(LimitExec { input, limit, offset, remaining: None, expected })
-        }
-        Physical::Append { left, right } => Box::new(AppendExec::new(plan, [&**left, &**right])),
-        Physical::SetOperation { kind, all, left, right, types } => {
-            Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
-        }
-    };
-    ExecNode::new(plan, operator)
-}
-
-/// An adapter that consumes an operator's output row by row and can yield in the middle of a batch.
-pub struct RowInput<'p> {
-    pub operator: ExecNode<'p>,
-    /// The rows of the current batch that have not been consumed yet.
-    pending: std::vec::IntoIter<Row>,
-    /// The runs of a sorted input. The input then appears to end after each of them.
-    pub runs: Option<Box<Runs>>,
-}
-
-impl<'p> RowInput<'p> {
-    pub fn new(operator: ExecNode<'p>) -> RowInput<'p> {
-        RowInput { operator, pending: Vec::new().into_iter(), runs: None }
-    }
-
-    /// Requires the input in `order`, and divides it into runs.
-    pub fn divide(&mut self, order: &[SortKey]) {
-        self.operator.require_order(order);
-        self.runs = Some(Box::new(Runs::new(order)));
-    }
-
-    /// Starts a run of at least this many `rows`. Returns false if the input has no further run.
-    pub fn start_run(&mut self, rows: usize) -> bool {
-        self.runs.iter_mut().for_each(|runs| runs.start(rows));
-        self.runs.as_ref().is_some_and(|runs| !runs.is_last)
-    }
-
-    /// Passes every remaining row to `consume`. Returns `Pending` if the slice runs out first.
-    pub fn drain(
-        &mut self,
-        context: &ExecContext<'_>,
-        mut consume: impl FnMut(Row) -> SqlResult<()>,
-    ) -> Poll<SqlResult<()>> {
-        while ready!(self.consume_batch(context, &mut consume))? {}
-        Poll::Ready(Ok(()))
-    }
-
-    /// Passes up to one batch of rows to `consume`. Returns false at the end of the input.
-    pub fn consume_batch(
-        &mut self,
-        context: &ExecContext<'_>,
-        mut consume: impl FnMut(Row) -> SqlResult<()>,
-    ) -> Poll<SqlResult<bool>> {
-        if self.pending.len() == 0 {
-            match ready!(self.operator.next(context))? {
-                Some(batch) => self.pending = batch.into_iter(),
-                None => {
-                    self.runs.iter_mut().for_each(|runs| runs.is_last = true);
-                    return Poll::Ready(Ok(false));
-                }
-            }
-        } else if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        while let Some(row) = self.pending.as_slice().first() {
-            if let Some(runs) = &mut self.runs
-                && !runs.admit(row)?
-            {
-                return Poll::Ready(Ok(false));
-            }
-            self.pending.next().map_or(Ok(()), &mut consume)?;
-            if context.slice.check_steps() {
-                break;
-            }
-        }
-        Poll::Ready(Ok(true))
-    }
-}
-
 /// Evaluates `exprs` over `row`. The result is allocated once, which collecting an iterator of
 /// `Result`s would not guarantee.
 pub fn eval_exprs<'e>(
@@ -517,231 +369,6 @@ pub fn eval_exprs<'e>(
     Ok(values)
 }
 
-/// Returns whether `plan` calls `currval` or `lastval` in a projection whose rows it streams.
-fn reads_sequence_state(plan: &Physical) -> bool {
-    let is_read =
-        |expr: &Expr| expr.has_call(|called| matches!(&*called.name, "currval" | "lastval"));
-    std::iter::successors(Some(plan), |plan| plan.streamed_input())
-        .any(|plan| matches!(plan, Physical::Project { exprs, .. } if exprs.iter().any(is_read)))
-}
-
-struct ValuesExec<'p> {
-    rows: &'p [Vec<Expr>],
-    at: usize,
-    deferred_error: DeferredError,
-}
-
-impl Operator for ValuesExec<'_> {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.deferred_error.raise()?;
-        let rows = &self.rows[self.at..];
-        if !rows.is_empty() && context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        if self.at == 0 && context.reader.is_remote() {
-            announce_nextval(rows.iter().flatten(), 1, context);
-        }
-        let mut rows = rows.iter().take(context.slice.batch_rows());
-        let batch = collect_batch(rows.len(), context, &mut self.deferred_error, || {
-            let row = rows.next()?;
-            Some(eval_exprs(row.iter(), &NoRow, context))
-        })?;
-        self.at += batch.len();
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
-    }
-}
-
-struct FilterExec<'p> {
-    input: ExecNode<'p>,
-    condition: &'p Expr,
-    /// The input rows of the current batch that have not been tested yet.
-    pending: std::vec::IntoIter<Row>,
-    deferred_error: DeferredError,
-    row_at_a_time: bool,
-    /// The part of `condition` whose first failure [ends the input](Physical::stop_condition).
-    stop_condition: Option<&'p Expr>,
-    has_stopped: bool,
-}
-
-impl<'p> FilterExec<'p> {
-    fn new(plan: &'p Physical, condition: &'p Expr, is_limited: bool) -> FilterExec<'p> {
-        let (mut input, stop_condition) =
-            (open_with_limit(plan, is_limited), plan.stop_condition(condition));
-        if stop_condition.is_some() {
-            input.start_small(COSTLY_BATCH_ROWS_MIN);
-        }
-        FilterExec {
-            input,
-            condition,
-            pending: Vec::new().into_iter(),
-            deferred_error: DeferredError::default(),
-            row_at_a_time: is_limited && condition.is_volatile(),
-            stop_condition,
-            has_stopped: false,
-        }
-    }
-}
-
-impl Operator for FilterExec<'_> {
-    fn start_small(&mut self, count: usize) {
-        if self.stop_condition.is_none() {
-            self.input.start_small(count);
-        }
-    }
-
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.deferred_error.raise()?;
-        loop {
-            if self.has_stopped {
-                return Poll::Ready(Ok(None));
-            }
-            if self.pending.len() == 0 {
-                match ready!(self.input.next(context))? {
-                    Some(batch) => self.pending = batch.into_iter(),
-                    None => return Poll::Ready(Ok(None)),
-                }
-            } else if context.slice.is_exhausted() {
-                return Poll::Pending;
-            }
-            let row_at_a_time = self.row_at_a_time || context.is_row_by_row();
-            let mut retained =
-                Vec::with_capacity(if row_at_a_time { 1 } else { self.pending.len() });
-            for row in self.pending.by_ref() {
-                match self.condition.eval_condition(&row, &context.eval) {
-                    Ok(true) => retained.push(row),
-                    Ok(false) => {
-                        let holds = self
-                            .stop_condition
-                            .map(|part| part.eval_condition(&row, &context.eval));
-                        self.has_stopped |= matches!(holds, Some(Ok(false)));
-                    }
-                    Err(error) => {
-                        self.deferred_error.defer(error, retained.len())?;
-                        break;
-                    }
-                }
-                if context.slice.check_steps() || row_at_a_time && !retained.is_empty() {
-                    break;
-                }
-            }
-            if !retained.is_empty() {
-                return Poll::Ready(Ok(Some(retained)));
-            }
-        }
-    }
-
-    fn require_order(&mut self, order: &[SortKey]) {
-        self.input.require_order(order);
-    }
-}
-
-struct ProjectExec<'p> {
-    input: ExecNode<'p>,
-    exprs: &'p [Expr],
-    /// The input rows of the current batch that have not been projected yet.
-    pending: std::vec::IntoIter<Row>,
-    deferred_error: DeferredError,
-    row_at_a_time: bool,
-    /// The input rows that were read ahead, to fetch their values of a remote sequence together.
-    lookahead: Option<Box<Lookahead>>,
-}
-
-impl ProjectExec<'_> {
-    fn next_input(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let exprs = self.exprs;
-        if self.row_at_a_time || !context.reader.is_remote() || !announce_nextval(exprs, 0, context)
-        {
-            return self.input.next(context);
-        }
-        self.lookahead.get_or_insert_default().next(&mut self.input, context, |batch| {
-            announce_nextval(exprs, batch.len(), context);
-        })
-    }
-}
-
-impl Operator for ProjectExec<'_> {
-    fn start_small(&mut self, count: usize) {
-        self.input.start_small(count);
-    }
-
-    fn expect_rows(&mut self, count: usize) {
-        self.input.expect_rows(count);
-    }
-
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        self.deferred_error.raise()?;
-        if self.pending.len() == 0 {
-            let Some(batch) = ready!(self.next_input(context))? else {
-                return Poll::Ready(Ok(None));
-            };
-            self.pending = batch.into_iter();
-        } else if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        if (self.row_at_a_time || context.is_row_by_row())
-            && let Some(row) = self.pending.next()
-        {
-            context.slice.check_steps();
-            return Poll::Ready(Ok(Some(vec![eval_exprs(self.exprs.iter(), &row, context)?])));
-        }
-        let batch = collect_batch(self.pending.len(), context, &mut self.deferred_error, || {
-            let row = self.pending.next()?;
-            Some(eval_exprs(self.exprs.iter(), &row, context))
-        });
-        Poll::Ready(batch.map(Some))
-    }
-
-    fn require_order(&mut self, order: &[SortKey]) {
-        self.input.require_order(order);
-    }
-
-    fn skip_first(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<bool> {
-        // As in PostgreSQL, the expressions of a skipped row can still raise errors.
-        let is_plain = self.exprs.iter().all(|expr| expr.column_position().is_some());
-        Ok(is_plain && self.input.skip_first(count, context)?)
-    }
-
-    fn keep_first(&mut self, wanted: usize) {
-        self.input.keep_first(wanted);
-    }
-}
-
-/// Collects a batch of up to `count` rows from `next` until there are no more, the batch reaches
-/// [`BATCH_BYTES`], or the slice's step budget runs out. An error after the first row ends the
-/// batch and is saved in `deferred_error`.
-///
-/// A batch that reaches the byte limit is charged as a full batch, because large values cost as
-/// much as many rows.
-fn collect_batch(
-    count: usize,
-    context: &ExecContext<'_>,
-    deferred_error: &mut DeferredError,
-    mut next: impl FnMut() -> Option<SqlResult<Row>>,
-) -> SqlResult<Vec<Row>> {
-    let mut batch = Vec::with_capacity(count);
-    let mut bytes = 0;
-    while let Some(row) = next() {
-        let row = match row {
-            Ok(row) => row,
-            Err(error) => {
-                deferred_error.defer(error, batch.len())?;
-                break;
-            }
-        };
-        bytes += row_bytes(&row);
-        batch.push(row);
-        if bytes >= BATCH_BYTES {
-            check_full_batch(bytes, context)?;
-            context.slice.charge_rows(BATCH_ROWS.saturating_sub(batch.len()));
-            break;
-        }
-        if context.slice.check_steps() {
-            break;
-        }
-    }
-    Ok(batch)
-}
-
 /// Fails with 53200 if the last row has made a batch of `bytes` too large for a consumer to encode.
 /// The columns of that row may share one value, so computing it has proved nothing.
 pub fn check_full_batch(bytes: usize, context: &ExecContext<'_>) -> SqlResult<()> {
@@ -749,16 +376,6 @@ pub fn check_full_batch(bytes: usize, context: &ExecContext<'_>) -> SqlResult<()
         context.memory.reserve_separately(bytes)?;
     }
     Ok(())
-}
-
-struct LimitExec<'p> {
-    input: ExecNode<'p>,
-    limit: Option<&'p Expr>,
-    offset: Option<&'p Expr>,
-    /// The remaining rows to skip and to return, or `None` before OFFSET and LIMIT are evaluated.
-    remaining: Option<(u64, u64)>,
-    /// The number of rows that the consumer is certain to read, if there are that many.
-    expected: usize,
 }
 
 /// Evaluates a LIMIT expression. Returns `u64::MAX` if it is absent or NULL.
@@ -790,47 +407,6 @@ fn row_count(
         Datum::Int8(count) => u64::try_from(count).map(Some).map_err(|_| negative()),
         Datum::Null => Ok(None),
         other => Err(SqlError::internal(format!("unexpected row count {other:?}"))),
-    }
-}
-
-impl Operator for LimitExec<'_> {
-    fn expect_rows(&mut self, count: usize) {
-        self.expected = count;
-        if let Some((skip, to_return)) = self.remaining {
-            let count = skip.saturating_add(to_return.min(count as u64));
-            self.input.expect_rows(usize::try_from(count).unwrap_or(usize::MAX));
-        }
-    }
-
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let (skip, to_return) = match &mut self.remaining {
-            Some(left) => left,
-            None => {
-                let skip = offset_value(self.offset, context)?;
-                let limit = limit_value(self.limit, context)?;
-                let count = usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX);
-                self.input.expect_rows(count.min(self.expected.saturating_add(skip as usize)));
-                self.input.start_small(count);
-                let is_skipped = skip > 0
-                    && limit > 0
-                    && self
-                        .input
-                        .skip_first(usize::try_from(skip).unwrap_or(usize::MAX), context)?;
-                self.remaining.insert((if is_skipped { 0 } else { skip }, limit))
-            }
-        };
-        while *to_return > 0 {
-            let Some(mut batch) = ready!(self.input.next(context))? else { break };
-            let skipped = (*skip).min(batch.len() as u64);
-            *skip -= skipped;
-            batch.drain(..skipped as usize);
-            batch.truncate(usize::try_from(*to_return).unwrap_or(usize::MAX));
-            *to_return -= batch.len() as u64;
-            if !batch.is_empty() {
-                return Poll::Ready(Ok(Some(batch)));
-            }
-        }
-        Poll::Ready(Ok(None))
     }
 }
 

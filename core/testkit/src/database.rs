@@ -13,7 +13,7 @@ use basalt_catalog::ddl::{
     CheckRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
     UniqueRequest,
 };
-use basalt_exec::operator::open;
+use basalt_exec::open::open;
 use basalt_exec::{
     Budget, CteRows, ExecContext, ExecOutcome, Execution, Memory, Reader, ScanPosition,
     ScanRequest, ScanSink, ScanSource, Slice, VirtualRows,

@@ -250,7 +250,6 @@ const FOLDERS_WITH_CYCLES: &[&str] = &[
     "cluster/admin",
     "cluster/governor",
     "exec",
-    "exec/operators",
     "expr",
     "expr/functions",
     "expr/functions/formatting",

@@ -23,7 +23,8 @@ use basalt_plan::physical::{Alternative, Switch, TOP_ROWS_MAX, TopN};
 
 use super::sort::SortExec;
 use crate::ExecContext;
-use crate::operator::{Operator, Row, open, top_rows};
+use crate::open::open;
+use crate::operator::{Operator, Row, top_rows};
 use crate::time_slice::ReadMeter;
 
 /// The cost limit of an attempt, as a fraction of the unordered plan's cost so far. An attempt

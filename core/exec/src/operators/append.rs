@@ -13,7 +13,8 @@ use basalt_plan::logical::SortKey;
 use super::ordered::Merge;
 use super::sort::SortExec;
 use crate::ExecContext;
-use crate::operator::{BatchSize, ExecNode, Operator, Row, open};
+use crate::open::open;
+use crate::operator::{BatchSize, ExecNode, Operator, Row};
 
 /// The operator for [`Physical::Append`].
 pub struct AppendExec<'p> {

@@ -12,7 +12,8 @@ use basalt_types::Datum;
 use super::join::HashJoinExec;
 use super::subplan::{RowsWanted, Subplan, SubplanRun};
 use crate::ExecContext;
-use crate::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, open};
+use crate::open::open;
+use crate::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, left_rows_for};
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
 /// values as parameters.
@@ -39,16 +40,6 @@ struct OuterRow<'p> {
     row: Row,
     right: SubplanRun<'p>,
     has_match: bool,
-}
-
-/// Returns the number of rows of `left` that are expected to yield `count` rows of a join with
-/// `joined_rows` in total. It is at most `count`, because an estimate may be far too low.
-pub fn left_rows_for(count: usize, left: &Physical, joined_rows: f64) -> usize {
-    let left_rows = left.estimated_rows();
-    if left_rows == 0.0 || left_rows >= joined_rows {
-        return count;
-    }
-    (count as f64 * left_rows / joined_rows).ceil() as usize
 }
 
 impl<'p> ApplyExec<'p> {

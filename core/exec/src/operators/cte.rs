@@ -12,7 +12,8 @@ use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::fragment::nodes_of;
 use basalt_plan::{Physical, Plan, Prepared, Subquery, SubqueryKind};
 
-use crate::operator::{ExecNode, Operator, Row, open, open_with_limit};
+use crate::open::{open, open_with_limit};
+use crate::operator::{ExecNode, Operator, Row};
 use crate::spill::row_store::RowStore;
 use crate::write::row_rules::RowLocation;
 use crate::{ExecContext, is_deferrable_error, next_batch};

@@ -30,7 +30,8 @@ use basalt_types::Datum;
 
 use super::lock_rows::lock_delegated;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_ROWS, ExecNode, Operator, Row, eval_exprs, open_with_limit};
+use crate::open::open_with_limit;
+use crate::operator::{BATCH_ROWS, ExecNode, Operator, Row, eval_exprs};
 use crate::{ExecContext, Memory, ReturningSink};
 
 /// Below a limit, the candidates are read again up to this multiple of those that have been passed,

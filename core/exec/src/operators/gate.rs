@@ -10,7 +10,8 @@ use basalt_plan::Physical;
 use basalt_plan::logical::SortKey;
 
 use crate::ExecContext;
-use crate::operator::{ExecNode, Operator, Row, open_with_limit};
+use crate::open::open_with_limit;
+use crate::operator::{ExecNode, Operator, Row};
 
 pub struct GateExec<'p> {
     plan: &'p Physical,

@@ -19,12 +19,13 @@ use basalt_plan::Physical;
 use basalt_plan::logical::{JoinKind, SortKey};
 use basalt_plan::physical::{HashJoin, NestedLoop};
 
-use super::apply::left_rows_for;
 use super::hash_table::{KeyBatch, KeyTable};
-use super::vectorized_plan::{BatchOutput, VECTORIZED_ROWS_MIN};
+use super::row_input::RowInput;
+use super::vectorized_plan::VECTORIZED_ROWS_MIN;
 use crate::ExecContext;
 use crate::Memory;
-use crate::operator::{BATCH_ROWS, ExecNode, Operator, Row, RowInput, open};
+use crate::open::open;
+use crate::operator::{BATCH_ROWS, BatchOutput, ExecNode, Operator, Row, left_rows_for};
 use crate::spill::external_sort::{SortedRows, Sorter, with_keys};
 use matcher::{JoinMatcher, defers_right, join_key, reads_left_first};
 use sort_merge::SortMergeJoin;

@@ -21,7 +21,8 @@ use basalt_types::{Datum, RowRef};
 
 use crate::ExecContext;
 use crate::key_encoding;
-use crate::operator::{ExecNode, Operator, Row, limit_value, offset_value, open_with_limit};
+use crate::open::open_with_limit;
+use crate::operator::{ExecNode, Operator, Row, limit_value, offset_value};
 use crate::remote::prefetch;
 
 /// The number of locked rows that the first run of the input allows for.

@@ -13,11 +13,12 @@ use basalt_plan::physical::MarkJoin;
 use basalt_types::{Datum, SqlType, compare};
 
 use super::hash_table::KeyTable;
+use super::row_input::RowInput;
 use super::subplan::{RowsWanted, Subplan, SubplanRun};
 use super::subquery::SubqueryExec;
 use crate::ExecContext;
 use crate::key_encoding::hash_key;
-use crate::operator::{BATCH_BYTES, BatchSize, DeferredError, ExecNode, Operator, Row, RowInput};
+use crate::operator::{BATCH_BYTES, BatchSize, DeferredError, ExecNode, Operator, Row};
 
 /// The mark join operator. It appends the subquery's result to each input row as an extra column.
 pub struct MarkJoinExec<'p> {

@@ -9,7 +9,8 @@ use basalt_types::Datum;
 
 use crate::ExecContext;
 use crate::memory::{Memory, row_bytes};
-use crate::operator::{BATCH_BYTES, ExecNode, Operator, Row, eval_exprs, open};
+use crate::open::open;
+use crate::operator::{BATCH_BYTES, ExecNode, Operator, Row, eval_exprs};
 
 /// The size of the arrays of one row, in bytes, above which their memory is reserved.
 const UNCOUNTED_BYTES: usize = 256 << 10;

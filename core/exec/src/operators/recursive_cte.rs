@@ -11,7 +11,8 @@ use super::cte::{ChangedRows, CteScanExec, CteSource};
 use super::join::KeptTables;
 use super::set_op::row_key;
 use crate::ExecContext;
-use crate::operator::{ExecNode, Operator, Row, open};
+use crate::open::open;
+use crate::operator::{ExecNode, Operator, Row};
 use crate::spill::row_store::RowStore;
 
 /// The operator for a recursive CTE. It returns the rows of the non-recursive term, then repeatedly

@@ -25,15 +25,15 @@ use bytes::Bytes;
 
 use self::global::{EntryReads, GlobalScan};
 use super::block_sample::{BlockSample, SKIPPED_PER_ROW};
+use super::interleaving::poll_read;
 use super::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use super::nearest::{NearestScan, Progress};
 use super::ordered::Merge;
-use super::subplan::poll_read;
-use super::vectorized_plan::BatchOutput;
 use crate::ExecContext;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::operator::{
-    BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
+    BATCH_ROWS, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
+    Operator, Row,
 };
 use crate::remote::{exchange, prefetch};
 use crate::storage_reader::{

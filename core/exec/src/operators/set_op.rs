@@ -9,9 +9,10 @@ use basalt_plan::logical::{SetKind, SortKey};
 use basalt_types::{Datum, SqlType};
 
 use super::distinct::SpillingDistinct;
+use super::row_input::RowInput;
 use crate::ExecContext;
 use crate::key_encoding::group_key;
-use crate::operator::{ExecNode, Operator, Row, RowInput, rows_for_groups};
+use crate::operator::{ExecNode, Operator, Row, rows_for_groups};
 use crate::spill::external_sort::{SortedRows, Sorter};
 
 /// Encodes a whole row as a grouping key, so that rows that are not distinct have equal keys.

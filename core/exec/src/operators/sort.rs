@@ -14,10 +14,11 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
 use basalt_types::{Datum, compare};
 
-use super::vectorized_plan::{BatchInput, BatchOutput, VECTORIZED_ROWS_MIN};
+use super::row_input::RowInput;
+use super::vectorized_plan::{BatchInput, VECTORIZED_ROWS_MIN};
 use crate::ExecContext;
 use crate::memory::Memory;
-use crate::operator::{BatchSize, ExecNode, Operator, Row, RowInput, top_rows};
+use crate::operator::{BatchOutput, BatchSize, ExecNode, Operator, Row, top_rows};
 use crate::spill::external_sort::{SortedRows, Sorter, with_keys};
 use crate::vectorized;
 

@@ -25,13 +25,14 @@ use basalt_plan::Physical;
 use basalt_plan::fragment::nodes_of;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_types::Datum;
-use basalt_types::schema::TableDef;
 
+use super::interleaving::Interleaving;
 use super::join::KeptTables;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, ExecNode, Operator, Row, open};
+use crate::open::open;
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, ExecNode, Operator, Row};
 use crate::remote::prefetch::announce_subplan;
-use crate::{ExecContext, Prefetch, is_deferrable_error};
+use crate::{ExecContext, is_deferrable_error};
 
 /// The [weight](Interleaving::weight) at which executions stop running ahead of their consumer.
 const WEIGHT_MAX: usize = 2 * BATCH_BYTES;
@@ -40,36 +41,6 @@ const MEMORY_DIVISOR: usize = 8;
 /// The approximate size in bytes of an open operator, and of a row apart from its data.
 const OPERATOR_BYTES: usize = 512;
 const ROW_BYTES: usize = 64;
-
-/// The state that an interleaved execution shares with its scans and nested subplans.
-pub struct Interleaving {
-    /// The bytes that the execution has read, reserved or output in its current step. They bound
-    /// both its memory and the work that is wasted if the consumer stops early.
-    weight: Cell<usize>,
-    /// The weight that the step may reach.
-    allowance: usize,
-    /// Whether the execution is waiting for a requested read.
-    is_blocked: Cell<bool>,
-}
-
-impl Interleaving {
-    /// Adds `bytes` to the weight of the execution.
-    pub(crate) fn charge(&self, bytes: usize) {
-        self.weight.update(|weight| weight + bytes);
-    }
-}
-
-/// Requests `read` of `table` and returns `Pending`, if the execution is interleaved and the read
-/// would wait.
-pub fn poll_read(table: &TableDef, read: Prefetch<'_>, context: &ExecContext<'_>) -> Poll<()> {
-    if let Some(interleaving) = context.interleaving
-        && context.reader.coordinator().is_some_and(|coordinator| coordinator.request(table, read))
-    {
-        interleaving.is_blocked.set(true);
-        return Poll::Pending;
-    }
-    Poll::Ready(())
-}
 
 /// Returns the parameter values for one run of a correlated subplan: a copy of the statement's
 /// parameters in which each of the `arguments` is set to its value for the outer `row`.
@@ -220,8 +191,7 @@ impl<'p> Subplan<'p> {
     /// Keeps the operators of an execution that has ended for the next one.
     pub fn reuse(&mut self, mut node: ExecNode<'p>) {
         if self.ahead.is_empty() {
-            node.rewind();
-            self.finished = Some(node);
+            self.finished = Some(if node.rewind() { node } else { open(node.plan()) });
         }
     }
 

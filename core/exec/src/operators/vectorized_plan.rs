@@ -15,34 +15,32 @@ use basalt_plan::Physical;
 use basalt_types::SqlType;
 
 use super::cte::CteScanExec;
-use super::join::vectorized::VectorizedHashJoin;
 use super::scan::TableScanExec;
 use crate::ExecContext;
 use crate::memory::row_bytes;
+use crate::open::{is_batch_join, open, open_batch_join};
 use crate::operator::{
-    BATCH_BYTES, DeferredError, ExecNode, Row, check_full_batch, eval_exprs, open,
+    BATCH_BYTES, BatchOutput, DeferredError, ExecNode, Row, check_full_batch, eval_exprs,
 };
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch};
 
 /// The estimated number of input rows from which a join or a top-N sort is vectorized.
 pub const VECTORIZED_ROWS_MIN: f64 = 1_024.0;
 
-/// The result of reading one batch with [`BatchInput::next_with`]: a value computed in vectorized
-/// form, or plain rows as a fallback.
-pub enum BatchOutput<T> {
-    /// The value that the caller's closure computed from a whole batch.
-    Batch(T),
-    /// Plain rows, possibly none, from a batch that could not be processed in vectorized form.
-    Rows(Vec<Row>),
-}
+/// A function that processes one batch.
+pub type Consumer<'c> = &'c mut dyn FnMut(&Batch<'_>, &EvalContext<'_>) -> SqlResult<()>;
 
-impl BatchOutput<crate::vectorized::RowCopies> {
-    pub fn row_count(&self) -> usize {
-        match self {
-            BatchOutput::Batch(rows) => rows.len(),
-            BatchOutput::Rows(rows) => rows.len(),
-        }
-    }
+/// A source of batches that has vectorized inputs of its own.
+pub trait BatchOperator {
+    /// Passes the next batch to `consume`, as [`BatchInput::next_with`] does.
+    fn next_batch(
+        &mut self,
+        context: &ExecContext<'_>,
+        consume: Consumer<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<()>>>>;
+
+    /// Returns the number of bytes written to temporary files.
+    fn spilled_bytes(&self) -> u64;
 }
 
 /// An executing plan subtree that produces column batches.
@@ -66,7 +64,7 @@ struct Pipeline<'p> {
 
 enum BatchSource<'p> {
     Table(Box<TableScanExec<'p>>),
-    Join(Box<VectorizedHashJoin<'p>>),
+    Join(Box<dyn BatchOperator + 'p>),
     /// The scan of a materialized CTE, whose rows are read in place, with its plan node.
     Cte(&'p Physical, CteScanExec),
     /// An operator that has no vectorized form.
@@ -101,9 +99,7 @@ impl<'p> BatchInput<'p> {
             Physical::Scan(scan) => {
                 Some(BatchSource::Table(Box::new(TableScanExec::new(scan, false))))
             }
-            Physical::HashJoin(join) => {
-                VectorizedHashJoin::open(join).map(|join| BatchSource::Join(Box::new(join)))
-            }
+            Physical::HashJoin(join) => open_batch_join(join).map(BatchSource::Join),
             Physical::CteScan(scan) => Some(BatchSource::Cte(plan, CteScanExec::new(scan.param))),
             _ => None,
         };
@@ -187,12 +183,10 @@ fn is_step(plan: &Physical) -> bool {
 fn has_batch_source(plan: &Physical) -> bool {
     match plan {
         Physical::Scan(_) | Physical::CteScan(_) | Physical::Receive(_) => true,
-        Physical::HashJoin(join) => VectorizedHashJoin::supports(join),
+        Physical::HashJoin(join) => is_batch_join(join),
         _ => is_step(plan) && plan.inputs().into_iter().any(has_batch_source),
     }
 }
-
-type Consumer<'c> = &'c mut dyn FnMut(&Batch<'_>, &EvalContext<'_>) -> SqlResult<()>;
 
 impl<'p> Pipeline<'p> {
     fn new(source: BatchSource<'p>) -> Pipeline<'p> {
@@ -257,7 +251,7 @@ impl<'p> Pipeline<'p> {
             instrumentation.add_rows(step.plan, std::mem::take(&mut step.rows));
         }
         if let BatchSource::Join(join) = &self.source {
-            instrumentation.record_disk_bytes(self.steps[0].plan, join.disk_bytes());
+            instrumentation.record_disk_bytes(self.steps[0].plan, join.spilled_bytes());
         }
     }
 }
@@ -274,7 +268,7 @@ impl BatchSource<'_> {
         };
         Poll::Ready(Ok(match self {
             BatchSource::Table(scan) => return scan.next_with(context, consume),
-            BatchSource::Join(join) => return join.next_with(context, consume),
+            BatchSource::Join(join) => return join.next_batch(context, consume),
             BatchSource::Cte(_, scan) => {
                 let mut output = None;
                 ready!(context.cte_rows.read(scan, context, &mut |rows| {

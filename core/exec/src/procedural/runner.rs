@@ -19,7 +19,8 @@ use basalt_types::Datum;
 
 use super::interface::{ProceduralContext, ProceduralRunner, ProceduralStatement};
 use super::part_rows::PartRows;
-use crate::operator::{Row, open};
+use crate::open::open;
+use crate::operator::Row;
 use crate::operators::subquery::SubqueryExec;
 use crate::time_slice::SLICE_ROWS;
 use crate::{CteRows, ExecContext, Slice, VirtualRows, is_deferrable_error};

@@ -13,7 +13,8 @@ use basalt_plan::{Plan, Prepared};
 
 use super::interface::ProceduralStatement;
 use super::runner::{RunState, Runner};
-use crate::operator::{ExecNode, Row, open_with_limit};
+use crate::open::open_with_limit;
+use crate::operator::{ExecNode, Row};
 use crate::{RowSink, next_batch, poll_sink};
 
 struct Progress<'p> {

@@ -15,7 +15,8 @@ use basalt_types::{Datum, SqlType, binary_format};
 use super::motion::{Coordinator, MotionReceiver, MotionSender, Stage, StageInput};
 use crate::Spool;
 use crate::memory::row_bytes;
-use crate::operator::{ExecNode, Operator, Row, open};
+use crate::open::open;
+use crate::operator::{ExecNode, Operator, Row};
 use crate::{ExecContext, is_deferrable_error, next_batch};
 
 /// The size in bytes up to which a batch of gathered rows is extended.

@@ -12,6 +12,7 @@
 
 mod batch;
 mod eval;
+pub mod key_filter;
 #[cfg(test)]
 mod tests;
 mod vector;

@@ -13,7 +13,8 @@ use basalt_types::bucket::bucket_of;
 use basalt_types::{Datum, SqlType};
 
 use crate::constraints::{constraint_errors, exclusion_locks};
-use crate::operator::{ExecNode, Row, open};
+use crate::open::open;
+use crate::operator::{ExecNode, Row};
 use crate::remote::prefetch;
 use crate::write::row_rules::{RowLocation, RowRules};
 use crate::{ExecContext, RowSink, key_encoding, next_batch};

@@ -9,7 +9,8 @@ use basalt_plan::RowQuery;
 use basalt_types::Datum;
 
 use crate::ExecContext;
-use crate::operator::{ExecNode, Row, open};
+use crate::open::open;
+use crate::operator::{ExecNode, Row};
 use crate::operators::subplan::bind_arguments;
 
 /// One execution of a [`RowQuery`].

@@ -18,8 +18,8 @@ use super::row_query::RowQueryExec;
 use super::row_rules::{RowRules, assign};
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
 use super::{StatementWrites, final_stages};
-use crate::operator::{ExecNode, Row, eval_exprs, open};
-use crate::operators::vectorized_plan::BatchOutput;
+use crate::open::open;
+use crate::operator::{BatchOutput, ExecNode, Row, eval_exprs};
 use crate::remote::prefetch::{self, Lookahead, announce_nextval};
 use crate::{CommandTag, ExecContext, RowSink, next_batch, next_encoded_batch};
 

@@ -26,14 +26,16 @@ use basalt_plan::physical::HashAggregate;
 use basalt_storage::sorted_runs::SortedRuns;
 use basalt_types::Datum;
 
-use super::key_filter::KeyFilter;
-use super::vectorized_plan::{BatchInput, BatchOutput};
+use super::row_input::RowInput;
+use super::vectorized_plan::BatchInput;
 use crate::ExecContext;
 use crate::key_encoding::group_key;
 use crate::memory::{OutputReservation, row_bytes};
+use crate::open::open;
 use crate::operator::{
-    BATCH_BYTES, BATCH_ROWS, BatchSize, Operator, Row, RowInput, open, rows_for_groups,
+    BATCH_BYTES, BATCH_ROWS, BatchOutput, BatchSize, Operator, Row, rows_for_groups,
 };
+use crate::vectorized::key_filter::KeyFilter;
 use groups::{GroupTable, Groups, allocate_group, has_key, new_group, set_count, set_prefix};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;

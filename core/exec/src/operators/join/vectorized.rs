@@ -26,9 +26,9 @@ use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
 use super::matcher::{may_skip_left, reads_left_first};
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
-use crate::operators::key_filter::KeyFilter;
-use crate::operators::vectorized_plan::{BatchInput, BatchOutput};
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, BatchOutput, Row};
+use crate::operators::vectorized_plan::{BatchInput, BatchOperator, Consumer};
+use crate::vectorized::key_filter::KeyFilter;
 use crate::vectorized::{self, Batch, JoinedRows, NO_ROW, Vector};
 
 /// A hash join that consumes and produces column batches.
@@ -97,6 +97,20 @@ enum Stage {
     /// The hash chains are being built.
     Link,
     Probe,
+}
+
+impl BatchOperator for VectorizedHashJoin<'_> {
+    fn next_batch(
+        &mut self,
+        context: &ExecContext<'_>,
+        consume: Consumer<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<()>>>> {
+        self.next_with(context, consume)
+    }
+
+    fn spilled_bytes(&self) -> u64 {
+        self.disk_bytes()
+    }
 }
 
 impl KeyedBatch {

@@ -29,7 +29,8 @@ use basalt_types::Datum;
 
 use crate::ExecContext;
 use crate::memory::{OutputReservation, row_bytes};
-use crate::operator::{BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs, open};
+use crate::open::open;
+use crate::operator::{BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs};
 use crate::spill::external_sort::KeyComparator;
 use frame::{FrameOffsets, FrameRows, Partition, WindowPosition};
 use moving_aggregate::MovingAggregate;

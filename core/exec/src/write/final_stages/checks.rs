@@ -15,7 +15,8 @@ use basalt_plan::{ChildSearch, Physical, Plan};
 use basalt_types::Datum;
 
 use crate::constraints::constraint_locks;
-use crate::operator::{ExecNode, Row, open};
+use crate::open::open;
+use crate::operator::{ExecNode, Row};
 use crate::remote::prefetch;
 use crate::write::StatementWrites;
 use crate::write::foreign_keys::parents::{DeferredFkCheck, ForeignKey};

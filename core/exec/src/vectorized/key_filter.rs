@@ -1,7 +1,7 @@
 //! A Bloom filter of the keys of a small hash table. With it, an aggregation on the other side of
 //! the join skips the groups that cannot have a match.
 
-use crate::vectorized::{Values, Vector};
+use super::vector::{Values, Vector};
 
 const HASH_BITS: u32 = 16;
 /// The number of keys at which about an eighth of all other values pass the filter.
