@@ -7,7 +7,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::cast;
 use super::context::{NoRow, with_detached_context};
-use super::function::{Body, Volatility, by_oid};
+use super::function::by_oid;
 use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
 use super::operator::OperatorAction;
 use super::step_budget::COMPARISON_STEPS;
@@ -183,10 +183,8 @@ pub(crate) fn is_immutable_operation(expr: &Expr) -> bool {
         | Expr::Column { .. }
         | Expr::Param { .. }
         | Expr::CaseOperand { .. } => false,
-        Expr::Call { function, .. } => {
-            matches!(function.body, Body::Native(_)) && function.volatility == Volatility::Immutable
-        }
-        Expr::Cast { input, ty, .. } => !cast::depends_on_session(input.ty(), *ty),
+        Expr::Call { .. } | Expr::Cast { .. } => !expr.depends_on_session(),
+        Expr::AnyArray { op: OperatorAction::Call(_), .. } => !expr.depends_on_session(),
         _ => true,
     }
 }

@@ -5,6 +5,7 @@ use basalt_types::SqlType;
 
 use super::cast;
 use super::function::{Body, Volatility};
+use super::operator::OperatorAction;
 use super::tree::Expr;
 
 impl Expr {
@@ -17,6 +18,9 @@ impl Expr {
             Expr::Call { function, .. } => {
                 let is_native = matches!(function.body, Body::Native(_));
                 function.volatility != Volatility::Immutable || !is_native
+            }
+            Expr::AnyArray { op: OperatorAction::Call(function), .. } => {
+                function.volatility != Volatility::Immutable
             }
             Expr::Cast { input, ty, .. } => cast::depends_on_session(input.ty(), *ty),
             _ => self.compares_with_zone(),
