@@ -84,7 +84,7 @@ pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::extensions::strategies as extension_strategies;
 pub use functions::hash::{is_partition_hashable, partition_hash};
-pub use functions::json::standard::options as json_query_options;
+pub use functions::json::standard::{DATETIME_VARIABLE, options as json_query_options};
 pub use functions::system_columns::{HIDDEN_KEY, ROW_IDENTIFIER};
 pub use operator::Operator;
 pub use session_use::{SessionUse, reads_connection};

@@ -104,15 +104,24 @@ impl ExprBuilder {
     }
 
     /// Builds the call that returns the text of a `JSON_VALUE` or `JSON_QUERY` whose result has the type
-    /// `ty`. `args` are those of `sql_json_query` without the template.
-    pub fn json_query(&mut self, mut args: Vec<Expr>, ty: SqlType, typmod: i32) -> SqlResult<Expr> {
+    /// `ty`. `args` are those of `sql_json_query` without the template. `has_datetimes` says whether
+    /// the path may yield or compare dates or times.
+    pub fn json_query(
+        &mut self,
+        mut args: Vec<Expr>,
+        ty: SqlType,
+        typmod: i32,
+        has_datetimes: bool,
+    ) -> SqlResult<Expr> {
         let row = CompositeType::anonymous(vec![CompositeField {
             name: "value".to_owned(),
             ty,
             typmod,
         }])?;
         args.insert(4, Expr::Row { fields: vec![Expr::null(ty)], ty: row });
-        call(standard::QUERY, args)
+        // The call checks that the result is valid input, which can depend on the date style.
+        let is_stable = has_datetimes || crate::cast::depends_on_session(SqlType::Text, ty);
+        call(if is_stable { standard::QUERY_TZ } else { standard::QUERY }, args)
     }
 
     /// Builds `value[subscript]` for `jsonb`. An integer subscript selects an array element or an

@@ -70,9 +70,15 @@ struct Mode {
     is_silent: bool,
     /// Whether dates and times may be converted with the session's time zone.
     uses_zone: bool,
+    /// Whether a variable can be a date or time. See [`DATETIME_VARIABLE`].
+    has_typed_variables: bool,
 }
 
-const OPERATOR: Mode = Mode { is_silent: true, uses_zone: false };
+const OPERATOR: Mode = Mode { is_silent: true, uses_zone: false, has_typed_variables: false };
+
+/// The prefix of the name of a variable that `PASSING` has given a date or time, which JSON cannot
+/// tell from a string.
+pub const DATETIME_VARIABLE: char = '\u{2}';
 
 impl Mode {
     /// Returns the mode of a call of the function `name` with `args`.
@@ -80,6 +86,7 @@ impl Mode {
         Mode {
             is_silent: args.get(3) == Some(&Datum::Bool(true)),
             uses_zone: name.ends_with("_tz"),
+            has_typed_variables: false,
         }
     }
 }
@@ -197,6 +204,7 @@ fn with_path<T>(
         object_ids: &ObjectIds::default(),
         copied_bytes: &Cell::new(0),
         uses_zone: mode.uses_zone,
+        has_typed_variables: mode.has_typed_variables,
         vars: &vars,
         array_length: 0,
         is_lax,
@@ -233,12 +241,26 @@ fn query_items(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<L
     Ok(results?.unwrap_or_default())
 }
 
-/// The mode of the SQL/JSON query functions, which handle errors themselves.
-const STANDARD: Mode = Mode { is_silent: false, uses_zone: false };
+/// The mode of the SQL/JSON query functions, which handle errors themselves. The binder calls their
+/// stable versions for a path that may have dates or times.
+const STANDARD: Mode = Mode { is_silent: false, uses_zone: true, has_typed_variables: true };
 
 /// Returns the items that a path finds. `args` are the document, the path and its variables.
 pub(super) fn find_items(args: &[Datum], context: &EvalContext) -> SqlResult<List<Json>> {
     query_items(args, STANDARD, context)
+}
+
+/// Like [`find_items`], but returns a date or time as the output of its SQL type in this session.
+pub(super) fn find_sql_items(args: &[Datum], context: &EvalContext) -> SqlResult<List<Json>> {
+    let results = with_path(args, STANDARD, context, |evaluator, path| {
+        let mut items = Vec::new();
+        evaluator.eval_node(&path.root, Some(&mut items))?;
+        if let [Value::DateTime(value)] = &items[..] {
+            return Ok(List::from(vec![Json::String(value.output(context)?)]));
+        }
+        Ok(items.into_iter().charging(30).map(Value::into_json).collect())
+    });
+    Ok(results?.unwrap_or_default())
 }
 
 /// Returns whether [`find_items`] would find an item.
@@ -320,6 +342,8 @@ struct PathEvaluator<'v> {
     copied_bytes: &'v Cell<usize>,
     /// See [`Mode::uses_zone`].
     uses_zone: bool,
+    /// See [`Mode::has_typed_variables`].
+    has_typed_variables: bool,
     vars: &'v Json,
     /// The length of the array being subscripted, from which the jsonpath keyword `last` is
     /// computed.
@@ -348,7 +372,7 @@ impl<'v> PathEvaluator<'v> {
         self.context.budget.charge(NODE_STEPS)?;
         let value = match &node.item {
             Item::Literal(value) => Value::Borrowed(value),
-            Item::Variable(name) => Value::Borrowed(self.variable(name)?),
+            Item::Variable(name) => self.variable(name)?,
             Item::Root => Value::Borrowed(self.root),
             Item::Current => self.current.borrowed(),
             Item::Last => number_item(&Numeric::from(self.array_length as i64 - 1)),
@@ -371,12 +395,19 @@ impl<'v> PathEvaluator<'v> {
         self.apply_steps(&node.steps, value, results)
     }
 
-    fn variable(self, name: &str) -> SqlResult<&'v Json> {
+    fn variable(self, name: &str) -> SqlResult<Value<'v>> {
         let Json::Object(fields) = self.vars else {
             return Err(SqlError::internal("jsonpath vars is not an object"));
         };
+        let is_datetime = |key: &str| key.strip_prefix(DATETIME_VARIABLE) == Some(name);
+        if self.has_typed_variables
+            && let Some((_, value)) = fields.iter().find(|(key, _)| is_datetime(key))
+        {
+            let Json::String(text) = value else { return Ok(Value::Borrowed(value)) };
+            return DateTime::passed(text, self.context).map(Value::DateTime);
+        }
         let field = fields.iter().find(|(key, _)| key == name);
-        field.map(|(_, value)| value).ok_or_else(|| {
+        field.map(|(_, value)| Value::Borrowed(value)).ok_or_else(|| {
             let message = format!("could not find jsonpath variable \"{name}\"");
             SqlError::new(SqlState::UndefinedObject, message)
         })

@@ -46,6 +46,28 @@ impl DateTime {
             .with_hint("Use a datetime template argument to specify the input data format."))
     }
 
+    /// Returns the value of a variable after `PASSING`, given its JSON string. As in PostgreSQL, a
+    /// `timestamptz` is in UTC.
+    ///
+    /// # Errors
+    /// `0A000` for a value without an ISO 8601 form, such as `infinity`.
+    pub fn passed(text: &str, context: &EvalContext) -> SqlResult<DateTime> {
+        let value = DateTime::parse(text, None, context).map_err(|error| match error.state {
+            SqlState::InvalidSqlJsonDatetimeArgument => {
+                SqlError::unsupported(format_args!("passing \"{text}\" to a JSON path"))
+            }
+            _ => error,
+        })?;
+        let (SqlType::TimestampTz, Some(east)) = (value.ty, value.offset) else { return Ok(value) };
+        Ok(DateTime { local: value.local - east * SECOND_MICROS, offset: Some(0), ..value })
+    }
+
+    /// Returns the output of the value's SQL type, with the session's time zone and date style.
+    pub fn output(self, context: &EvalContext) -> SqlResult<String> {
+        let value = text_format::parse_in(self.ty, -1, &self.text(), &context.text())?;
+        Ok(text_format::to_string_in(self.ty, &value, context.session.current_style()))
+    }
+
     fn read(text: &str, template: &[DateToken]) -> SqlResult<DateTime> {
         let parsed = date_read::read_exactly(text, template)?;
         let ty = result_type(template)?;

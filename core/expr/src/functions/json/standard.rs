@@ -9,11 +9,13 @@ use std::collections::BTreeSet;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::Charging;
 use basalt_types::array::check_element_count;
+use basalt_types::composite::CompositeField;
 use basalt_types::json::{self, Json, unescape, write_string};
 use basalt_types::{Datum, SqlType, text_format};
 
 use super::super::{check_length, elements, integer, text, unexpected};
-use super::path::{find_items, item_exists, suppress_data_errors};
+pub use super::path::DATETIME_VARIABLE;
+use super::path::{find_items, find_sql_items, item_exists, suppress_data_errors};
 use super::record::convert_field;
 use super::{BOOL, INT4, JSON, JSONB, JSONBS, TEXT, TEXTS, extract};
 use crate::context::EvalContext;
@@ -27,6 +29,8 @@ pub const ARRAY: u32 = 15_401;
 /// The OID of `sql_json_query(document, path, variables, options, template, on_empty, on_error)`.
 /// `template` is a row whose only field has the result type.
 pub const QUERY: u32 = 15_402;
+/// The OID of the stable version of [`QUERY`], for calls that read the time zone or the date style.
+pub const QUERY_TZ: u32 = 15_411;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
@@ -35,6 +39,9 @@ pub(super) static ROWS: &[Function] = &[
     row(QUERY, "sql_json_query", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict().since(4),
     row(15_403, "sql_json_exists", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict().since(4),
     row(15_404, "sql_json_rows", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows).since(4),
+    row(QUERY_TZ, "sql_json_query_tz", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict().stable().since(4),
+    row(15_412, "sql_json_exists_tz", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict().stable().since(4),
+    row(15_413, "sql_json_rows_tz", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows).stable().since(4),
     row(15_405, "sql_is_json", &[TEXT, TEXT, BOOL], BOOL, |a, _| is_json(a)).since(4),
     row(15_406, "sql_json_unique", &[JSON], JSON, |a, _| {
         if has_unique_keys(&json::parse(text(a, 0)?)?) { Ok(a[0].clone()) } else { Err(duplicate_key("")) }
@@ -154,8 +161,15 @@ fn query(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         return Ok(Datum::Null);
     }
     let flags = integer(args, 3)? as i32;
-    let result = find_items(&args[..3], context).and_then(|items| {
-        (!items.is_empty()).then(|| extract_value(&items, flags, args, context)).transpose()
+    let Datum::Record(template) = &args[4] else { return Err(unexpected(args, 4)) };
+    let field = template.shape().fields.first().ok_or_else(|| unexpected(args, 4))?;
+    let items = if flags & options::SCALAR != 0 && !is_json_type(field.ty) {
+        find_sql_items(&args[..3], context)
+    } else {
+        find_items(&args[..3], context)
+    };
+    let result = items.and_then(|items| {
+        (!items.is_empty()).then(|| extract_value(&items, flags, field, context)).transpose()
     });
     let result = match flags & options::RAISE_ON_ERROR {
         0 => suppress_data_errors(result)?,
@@ -172,21 +186,26 @@ fn query(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     }
 }
 
-/// Converts the `items` that a path has found to the text of the result type in `args`.
+fn is_json_type(ty: SqlType) -> bool {
+    matches!(ty, SqlType::Json | SqlType::Jsonb)
+}
+
+/// Converts the `items` that a path has found to the text of the type of `field`.
 fn extract_value(
     items: &[Json],
     flags: i32,
-    args: &[Datum],
+    field: &CompositeField,
     context: &EvalContext,
 ) -> SqlResult<Datum> {
-    let Datum::Record(template) = &args[4] else { return Err(unexpected(args, 4)) };
-    let field = template.shape().fields.first().ok_or_else(|| unexpected(args, 4))?;
     let has = |option: i32| flags & option != 0;
-    let is_json = matches!(field.ty, SqlType::Json | SqlType::Jsonb);
+    let is_json = is_json_type(field.ty);
     let wraps = has(options::WRAP_ALWAYS) || has(options::WRAP_SEVERAL) && items.len() > 1;
     let not_scalar = "JSON path expression in JSON_VALUE must return single scalar item";
     let input = match items {
-        _ if wraps => format!("[{}]", Vec::from_iter(items.iter().map(Json::to_string)).join(", ")),
+        _ if wraps => {
+            let elements = Vec::from_iter(items.iter().map(Json::to_string)).join(", ");
+            return populate(field, format!("[{elements}]"), context);
+        }
         [item] if has(options::SCALAR) => match item {
             Json::Null => return Ok(Datum::Null),
             Json::Array(_) | Json::Object(_) => {
@@ -196,14 +215,9 @@ fn extract_value(
             Json::Bool(value) if !is_json => if *value { "t" } else { "f" }.to_owned(),
             other => other.to_string(),
         },
-        [Json::Null] if field.ty != SqlType::Jsonb => return Ok(Datum::Null),
+        [Json::Null] if !is_json && field.ty.info().category != 'S' => return Ok(Datum::Null),
         [Json::String(string)] if has(options::OMIT_QUOTES) => string.clone(),
-        [item] if field.ty.element().is_some() || field.ty.is_row() => {
-            let value = convert_field(field, &item.to_string(), context)?;
-            let style = context.session.current_style();
-            return Ok(Datum::text(text_format::to_string_in(field.ty, &value, style)));
-        }
-        [item] => item.to_string(),
+        [item] => return populate(field, item.to_string(), context),
         _ if has(options::SCALAR) => {
             return Err(SqlError::new(SqlState::MoreThanOneSqlJsonItem, not_scalar));
         }
@@ -214,6 +228,22 @@ fn extract_value(
                 .with_hint("Use the WITH WRAPPER clause to wrap SQL/JSON items into an array."));
         }
     };
+    checked_input(field, input, context)
+}
+
+/// Converts `json`, with its quotes if it is a string, to the text of the type of `field`.
+fn populate(field: &CompositeField, json: String, context: &EvalContext) -> SqlResult<Datum> {
+    let is_nested = field.ty.element().is_some() || field.ty.is_row();
+    if !is_nested || extract::kind(&json) == "string" {
+        return checked_input(field, json, context);
+    }
+    let value = convert_field(field, &json, context)?;
+    let style = context.session.current_style();
+    Ok(Datum::text(text_format::to_string_in(field.ty, &value, style)))
+}
+
+/// Returns `input`, or fails if it is not valid input for the type of `field`.
+fn checked_input(field: &CompositeField, input: String, context: &EvalContext) -> SqlResult<Datum> {
     text_format::parse_in(field.ty, field.typmod, &input, &context.text())?;
     Ok(Datum::text(input))
 }

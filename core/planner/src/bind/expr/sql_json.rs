@@ -8,6 +8,8 @@
 //!                                            └── ProjectSet  row = sql_json_rows(doc, '{$[*]}', …)
 //! ```
 
+use std::collections::BTreeSet;
+
 use basalt_ast::{
     self as ast, Ident, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction, JsonFunction,
     JsonInput, JsonKind, JsonOptions, JsonTable, JsonValue, JsonWrapper, NodeMut, Span, TableAlias,
@@ -15,7 +17,7 @@ use basalt_ast::{
 };
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::expansion::{Expansion, ExpansionKind, OPERAND};
-use basalt_expr::{CastContext, Expr, json_query_options as options};
+use basalt_expr::{CastContext, DATETIME_VARIABLE, Expr, json_query_options as options};
 use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::{Datum, SqlType};
@@ -29,6 +31,8 @@ struct PathInput {
     path: Expr,
     /// A `jsonb` object with the values after `PASSING`.
     variables: Expr,
+    /// Whether one of those values is a date or time.
+    passes_datetimes: bool,
 }
 
 /// The parts of a `JSON_TABLE` that have been bound so far.
@@ -39,6 +43,8 @@ struct TableParts {
     parents: Vec<Expr>,
     columns: Vec<ResultColumn>,
     values: Vec<Expr>,
+    /// See [`PathInput::passes_datetimes`].
+    passes_datetimes: bool,
 }
 
 impl Binder<'_> {
@@ -197,9 +203,12 @@ impl Binder<'_> {
         let input = self.path_input(&table.input, &mut operands.into_iter())?;
         let mut exprs = vec![input.document, input.variables];
         let source = Box::new(at.attach_subplans(Logical::one_row(), &mut exprs));
-        let (mut at, mut parts) = (ExprBinder::new(&scope, "JSON_TABLE"), TableParts::default());
+        let mut at = ExprBinder::new(&scope, "JSON_TABLE");
+        let mut parts =
+            TableParts { passes_datetimes: input.passes_datetimes, ..TableParts::default() };
         self.table_columns(input.path, -1, &table.columns, &mut parts, &mut at)?;
         at.reject_marks()?;
+        let has_datetimes = parts.passes_datetimes || parts.paths.iter().any(may_make_datetimes);
         let args = vec![
             Expr::column(0, SqlType::Jsonb),
             Expr::column(1, SqlType::Jsonb),
@@ -207,7 +216,8 @@ impl Binder<'_> {
             Expr::Array { elements: parts.parents, ty: SqlType::Int4Array },
             Expr::bool(table.raises_errors),
         ];
-        let array = self.exprs.call("sql_json_rows", args)?;
+        let name = if has_datetimes { "sql_json_rows_tz" } else { "sql_json_rows" };
+        let array = self.exprs.call(name, args)?;
         let input = Box::new(Logical::ProjectSet(ProjectSet {
             input: Box::new(Logical::Project { input: source, exprs }),
             sets: vec![SetExpansion { array, ty: SqlType::Jsonb }],
@@ -243,6 +253,7 @@ impl Binder<'_> {
                         document: self.exprs.binary("->", entry.clone(), integer(1))?,
                         path: self.converted(Expr::literal(path), SqlType::Jsonpath)?,
                         variables: Expr::column(1, SqlType::Jsonb),
+                        passes_datetimes: parts.passes_datetimes,
                     };
                     let (value, domain) = self.table_column(input, extraction, at)?;
                     (name, value, domain)
@@ -297,12 +308,23 @@ impl Binder<'_> {
     ) -> SqlResult<PathInput> {
         let document = self.json_document(next(operands), SqlType::Jsonb)?;
         let (path, mut members) = (self.converted(next(operands), SqlType::Jsonpath)?, Vec::new());
+        let (mut names, mut passes_datetimes) = (BTreeSet::new(), false);
         for variable in &input.variables {
-            members.push(Expr::literal(&variable.name.value));
-            members.push(self.json_argument(&variable.value, next(operands))?);
+            let value = self.json_argument(&variable.value, next(operands))?;
+            let mut name = variable.name.value.clone();
+            // The first value of a name counts, whereas a `jsonb` object would keep the last.
+            if !names.insert(name.clone()) {
+                continue;
+            }
+            if value.ty().info().category == 'D' {
+                name.insert(0, DATETIME_VARIABLE);
+                passes_datetimes = true;
+            }
+            members.extend([Expr::literal(&name), value]);
         }
         let object = self.exprs.json_object(members, false, false)?;
-        Ok(PathInput { document, path, variables: self.converted(object, SqlType::Jsonb)? })
+        let variables = self.converted(object, SqlType::Jsonb)?;
+        Ok(PathInput { document, path, variables, passes_datetimes })
     }
 
     /// Builds a call of a query function. `defaults` are its bound expressions after `DEFAULT`.
@@ -313,6 +335,7 @@ impl Binder<'_> {
         defaults: &mut impl Iterator<Item = Expr>,
     ) -> SqlResult<Expr> {
         let JsonExtraction { function, returning, on_empty, on_error, .. } = extraction;
+        let has_datetimes = input.passes_datetimes || may_make_datetimes(&input.path);
         let mut args = vec![input.document, input.path, input.variables];
         if *function == JsonFunction::Exists {
             args.push(Expr::bool(*on_error == Some(JsonBehavior::Error)));
@@ -320,7 +343,8 @@ impl Binder<'_> {
                 Some(JsonBehavior::Unknown) => Expr::null(SqlType::Bool),
                 other => Expr::bool(*other == Some(JsonBehavior::True)),
             });
-            let exists = self.exprs.call("sql_json_exists", args)?;
+            let name = if has_datetimes { "sql_json_exists_tz" } else { "sql_json_exists" };
+            let exists = self.exprs.call(name, args)?;
             return self.constructed(exists, false, returning.as_ref());
         }
         let (ty, typmod) = match returning {
@@ -335,19 +359,31 @@ impl Binder<'_> {
         args.push(integer(option_bits(extraction)));
         for behavior in [on_empty, on_error] {
             let value = match behavior {
-                Some(JsonBehavior::Default(_)) => next(defaults),
+                Some(JsonBehavior::Default(_)) => self.unquoted(next(defaults), extraction)?,
+                Some(JsonBehavior::EmptyArray) if ty.element().is_some() => Expr::literal("{}"),
                 Some(JsonBehavior::EmptyArray) => Expr::literal("[]"),
                 Some(JsonBehavior::EmptyObject) => Expr::literal("{}"),
                 _ => Expr::null(ty),
             };
-            let value = self.exprs.coerce(value, ty, typmod, CastContext::Explicit)?;
+            // An explicit cast would cut off a value that is too long.
+            let value = self.converted(value, ty)?;
+            let value = self.exprs.coerce(value, ty, typmod, CastContext::Assignment)?;
             args.push(self.converted(value, SqlType::Text)?);
         }
-        let text = self.exprs.json_query(args, ty, typmod)?;
+        let text = self.exprs.json_query(args, ty, typmod, has_datetimes)?;
         match returning {
             Some(name) => self.cast(text, name),
             None => self.converted(text, ty),
         }
+    }
+
+    /// Applies the `OMIT QUOTES` clause of `extraction`, if it has one, to a `DEFAULT` value.
+    fn unquoted(&mut self, value: Expr, extraction: &JsonExtraction) -> SqlResult<Expr> {
+        if !extraction.omits_quotes || value.ty() != SqlType::Jsonb {
+            return Ok(value);
+        }
+        let whole = self.converted(Expr::literal("{}"), SqlType::TextArray)?;
+        self.exprs.binary("#>>", value, whole)
     }
 
     /// Converts the result `value` of a constructor to the type after `RETURNING`. Without that
@@ -431,6 +467,19 @@ fn next(operands: &mut impl Iterator<Item = Expr>) -> Expr {
 
 fn integer(value: i32) -> Expr {
     Expr::constant(Datum::Int4(value), SqlType::Int4)
+}
+
+/// Returns whether `path` may call the method `datetime`, and so read the session's time zone.
+fn may_make_datetimes(path: &Expr) -> bool {
+    match path {
+        Expr::Cast { input, .. } => may_make_datetimes(input),
+        Expr::Constant { value: Datum::Text(text), .. } => {
+            text.to_ascii_lowercase().match_indices("datetime").any(|(at, name)| {
+                text[at + name.len()..].trim_start().starts_with('(')
+            })
+        }
+        _ => true,
+    }
 }
 
 /// Returns whether a value of `ty` can be parsed as JSON.
