@@ -849,10 +849,13 @@ fn function_name(name: &QualifiedName) -> String {
 
 impl Print for Function {
     fn print(&self, w: &mut SqlWriter) {
-        if self.is_keyword {
+        if !self.is_keyword {
+            put!(w, function_name(&self.name), "(", self.args, ")");
+        } else if self.args.exprs.is_empty() {
             return self.name.name.to_ascii_uppercase().print(w);
+        } else {
+            crate::json::print_aggregate(self, w);
         }
-        put!(w, function_name(&self.name), "(", self.args, ")");
         enclosed(" WITHIN GROUP (ORDER BY ", &self.within_group).print(w);
         enclosed(" FILTER (WHERE ", self.filter.as_slice()).print(w);
         match &self.over {

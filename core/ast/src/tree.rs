@@ -794,7 +794,9 @@ pub struct CaseWhen {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Function {
     pub name: QualifiedName,
-    /// Whether the call is a keyword without parentheses, such as `CURRENT_USER`.
+    /// Whether the call is a keyword without parentheses, such as `CURRENT_USER`, or a
+    /// `JSON_ARRAYAGG` or `JSON_OBJECTAGG` without `RETURNING`. The name of the latter is that of
+    /// the equivalent aggregate for `json`, but a `jsonb` value selects the one for `jsonb`.
     pub is_keyword: bool,
     pub args: Arguments,
     pub within_group: Vec<OrderByExpr>,

@@ -25,6 +25,7 @@ use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range
 use super::Entry;
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
+use crate::functions::json::standard;
 use crate::functions::{bit_string, extensions, money};
 use crate::overload::{self, OverloadChoice};
 use crate::statistical_aggregates::{self, Moments, Statistic};
@@ -1047,13 +1048,16 @@ impl Accumulator {
     fn finish_json(self) -> SqlResult<Datum> {
         let aggregate = self.aggregate.clone();
         let Datum::Text(parts) = self.joined()? else { return Ok(Datum::Null) };
-        let whole = match aggregate.kind {
+        let mut whole = match aggregate.kind {
             // The first element must not start on a new line.
             AggKind::JsonArray => format!("[{}]", parts.trim_start()),
             _ => format!("{{ {parts} }}"),
         };
         if UNIQUE_KEY_AGGREGATES.contains(&aggregate.oid) {
-            crate::functions::json::standard::check_unique_members(&whole)?;
+            standard::check_unique_members(&whole)?;
+        }
+        if standard::UNIQUE_STRICT_AGGREGATES.contains(&aggregate.oid) {
+            whole = standard::present_members(&whole)?;
         }
         let whole = if aggregate.result == JSONB { json::canonical(&whole)? } else { whole };
         Ok(Datum::text(whole))

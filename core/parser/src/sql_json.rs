@@ -12,7 +12,7 @@
 //! aggregates such as `json_agg_strict`.
 
 use basalt_ast::{
-    ColumnAlias, Expr, Function, Ident, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction,
+    Arguments, ColumnAlias, Expr, Function, Ident, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction,
     JsonFunction, JsonInput, JsonMember, JsonOptions, JsonTable, JsonValue, JsonVariable,
     JsonWrapper, QualifiedName, Query, Select, SelectItem, SetExpr, Span, TableAlias, TableFactor,
     TableSource, TableWithJoins, TypeName, Value,
@@ -51,8 +51,8 @@ const NESTED_PATHS_MAX: usize = 32;
 /// A parsed call.
 pub enum JsonCall {
     Expr(Expr),
-    /// The call of an aggregate, and the type to which its result is cast.
-    Aggregate(Box<Function>, Option<TypeName>),
+    /// The call of an aggregate, or a conversion of its result.
+    Aggregate(Expr),
     Table(Box<JsonTable>),
 }
 
@@ -113,7 +113,7 @@ fn length_with_clauses(tokens: &[&TokenWithSpan]) -> Option<usize> {
                 has_clause = match before.token {
                     Token::Period => false,
                     Token::RBracket => starts_clause(token),
-                    Token::LParen => ["returning", "select"].iter().any(|of| is_word(token, of)),
+                    Token::LParen => ["returning", "select", "with"].iter().any(|of| is_word(token, of)),
                     _ => follows_operand && starts_clause(token),
                 };
             }
@@ -161,8 +161,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<JsonCall> {
         "json_objectagg" => {
             let JsonMember { key, value } = member(cursor)?;
             let args = vec![key, aggregated(value)];
-            let (call, cast) = aggregate("object_agg", args, options(cursor, false)?);
-            JsonCall::Aggregate(call, cast)
+            let args = Arguments { exprs: args, ..Arguments::default() };
+            JsonCall::Aggregate(aggregate("object_agg", args, options(cursor, false)?))
         }
         "json_table" => JsonCall::Table(Box::new(table(cursor)?)),
         "json_exists" => expr(query(cursor, JsonFunction::Exists)?),
@@ -233,7 +233,7 @@ fn options(cursor: &mut Cursor<'_>, is_array: bool) -> SqlResult<JsonOptions> {
 }
 
 /// Returns `expr`, cast to `ty` if there is one.
-pub fn with_cast(expr: Expr, ty: Option<TypeName>) -> Expr {
+fn with_cast(expr: Expr, ty: Option<TypeName>) -> Expr {
     match ty {
         Some(ty) => Expr::Cast { expr: Box::new(expr), data_type: Box::new(ty) },
         None => expr,
@@ -245,23 +245,29 @@ fn aggregated(value: JsonValue) -> Expr {
     with_cast(value.expr, json)
 }
 
-/// Returns the call of the aggregate of `family` that implements `options`, and the type to which
-/// its result must be cast.
-fn aggregate(
-    family: &str,
-    args: Vec<Expr>,
-    options: JsonOptions,
-) -> (Box<Function>, Option<TypeName>) {
+/// Returns the call of the aggregate of `family` that implements `options`, converted to the type
+/// after `RETURNING`.
+fn aggregate(family: &str, args: Arguments, options: JsonOptions) -> Expr {
     let JsonOptions { omits_nulls, has_unique_keys, returning } = options;
-    let is_binary = returning.as_ref().is_some_and(|ty| ty.name.name == "jsonb" && !ty.is_array);
+    let returns = |name: &str| returning.as_ref().is_some_and(|ty| ty.name.name == name && !ty.is_array);
+    let (is_binary, is_text) = (returns("jsonb"), returns("text"));
+    let needs_conversion = returning.is_some() && !is_binary && !returns("json");
     let name = [
         if is_binary { "jsonb_" } else { "json_" },
         family,
         if has_unique_keys { "_unique" } else { "" },
         if omits_nulls { "_strict" } else { "" },
     ];
-    let call = Function::new(QualifiedName::built_in(&name.concat()), args);
-    (Box::new(call), returning.filter(|_| !is_binary))
+    let call = Function::new(QualifiedName::built_in(&name.concat()), Vec::new());
+    let value = Expr::Function(Box::new(Function { is_keyword: returning.is_none(), args, ..call }));
+    if !needs_conversion {
+        value
+    } else if is_text {
+        with_cast(value, returning)
+    } else {
+        // A cast would cut off a result that is too long, and there is none to `bytea`.
+        Expr::Json(Box::new(JsonExpr::Serialize { value, returning }), Span::EMPTY)
+    }
 }
 
 fn array_aggregate(cursor: &mut Cursor<'_>) -> SqlResult<JsonCall> {
@@ -273,9 +279,8 @@ fn array_aggregate(cursor: &mut Cursor<'_>) -> SqlResult<JsonCall> {
             cursor.lowering().sort_key(&mut key)
         })?;
     }
-    let (mut call, cast) = aggregate("agg", vec![element], options(cursor, true)?);
-    call.args.order = order;
-    Ok(JsonCall::Aggregate(call, cast))
+    let args = Arguments { exprs: vec![element], order, ..Arguments::default() };
+    Ok(JsonCall::Aggregate(aggregate("agg", args, options(cursor, true)?)))
 }
 
 /// Parses the contents of `JSON_ARRAY(query)`, and returns the equivalent
@@ -290,13 +295,13 @@ fn array_of_query(cursor: &mut Cursor<'_>) -> SqlResult<Expr> {
     let element = aggregated(JsonValue { expr, is_formatted: format(cursor) });
     let returning = returning(cursor)?;
     let options = JsonOptions { omits_nulls: true, has_unique_keys: false, returning };
-    let (call, cast) = aggregate("agg", vec![element], options);
+    let args = Arguments { exprs: vec![element], ..Arguments::default() };
     let columns = vec![ColumnAlias { name: column, data_type: None }];
     let relation = TableFactor {
         source: TableSource::Subquery { query, is_lateral: false },
         alias: Some(TableAlias { name: table, columns }),
     };
-    let (expr, alias) = (with_cast(Expr::Function(call), cast), Ident::printable("json_array"));
+    let (expr, alias) = (aggregate("agg", args, options), Ident::printable("json_array"));
     let select = Select {
         distinct: None,
         projection: vec![SelectItem::Expr { expr, alias: Some(alias) }],

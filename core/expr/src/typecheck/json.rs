@@ -21,7 +21,7 @@ const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
 const OBJECT_AGGREGATES: [u32; 4] = [3197, 3270, 6281, 6289];
-const STRICT_OBJECT_AGGREGATES: [u32; 4] = [6280, 6282, 6288, 6290];
+const STRICT_OBJECT_AGGREGATES: [u32; 2] = [6280, 6288];
 const STRICT_ARRAY_AGGREGATES: [u32; 2] = [6276, 6284];
 const ARRAY_AGGREGATES: [u32; 2] = [3175, 3267];
 
@@ -201,6 +201,9 @@ impl ExprBuilder {
         } else if STRICT_OBJECT_AGGREGATES.contains(&aggregate.oid) {
             let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
             call(STRICT_PAIR, vec![key, self.json_scalar(value)?])?
+        } else if standard::UNIQUE_STRICT_AGGREGATES.contains(&aggregate.oid) {
+            let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
+            call(PAIR, vec![key, self.json_array(vec![value], true)?])?
         } else if OBJECT_AGGREGATES.contains(&aggregate.oid) {
             let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
             call(PAIR, vec![key, self.call_with_type_oid(TO_VALUE, value)?])?

@@ -53,14 +53,16 @@ impl<'a> Lowering<'a> {
                 }
                 Ok(expr)
             }
-            JsonCall::Aggregate(aggregate, cast) => {
-                let mut expr = Expr::Function(aggregate);
+            JsonCall::Aggregate(mut expr) => {
                 shift(&mut expr, offset);
-                if let Expr::Function(aggregate) = &mut expr {
-                    aggregate.name.span = clauses.name.span;
-                    (aggregate.filter, aggregate.over) = (clauses.filter, clauses.over);
-                }
-                Ok(sql_json::with_cast(expr, cast))
+                let (span, mut filter, mut over) = (clauses.name.span, clauses.filter, clauses.over);
+                expr.visit_while(&mut |node| {
+                    let NodeMut::Expr(Expr::Function(aggregate)) = node else { return true };
+                    aggregate.name.span = span;
+                    (aggregate.filter, aggregate.over) = (filter.take(), over.take());
+                    false
+                });
+                Ok(expr)
             }
             JsonCall::Table(_) => Err(syntax_error("JSON_TABLE is allowed only in FROM")),
         }

@@ -113,6 +113,23 @@ pub fn check_unique_members(object: &str) -> SqlResult<()> {
     Ok(())
 }
 
+/// The OIDs of the aggregates that omit NULL values, and yet require their keys to be unique. They
+/// collect each value in an array, which is empty for NULL.
+pub const UNIQUE_STRICT_AGGREGATES: [u32; 2] = [6282, 6290];
+
+/// Returns the result of one of the [`UNIQUE_STRICT_AGGREGATES`], given the `object` that it has
+/// collected.
+pub fn present_members(object: &str) -> SqlResult<String> {
+    let mut members = Vec::new();
+    for (key, array) in extract::fields(object)?.unwrap_or_default().into_iter().charging(40) {
+        let value = array.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            members.push(format!("{key} : {value}"));
+        }
+    }
+    Ok(format!("{{ {} }}", members.join(", ")))
+}
+
 fn has_unique_keys(root: &Json) -> bool {
     let mut pending = vec![root];
     while let Some(value) = pending.pop() {

@@ -507,8 +507,12 @@ impl Binder<'_> {
         }
         let uncoerced = args.clone();
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
-        let aggregate = resolve_aggregate(&name.name, &types)?;
-        if function::LATER_OIDS.contains(&aggregate.oid) {
+        let aggregate = if call.is_keyword && types.last() == Some(&SqlType::Jsonb) {
+            resolve_aggregate(&name.name.replacen("json", "jsonb", 1), &types)?
+        } else {
+            resolve_aggregate(&name.name, &types)?
+        };
+        if call.is_keyword || function::LATER_OIDS.contains(&aggregate.oid) {
             self.check_new_syntax(&format!("function {}", name.name))?;
         }
         if aggregate.min_max_ordering().is_some() {
