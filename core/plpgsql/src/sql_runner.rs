@@ -8,7 +8,7 @@ use basalt_exec::{Memory, SqlRunner};
 use basalt_parser::Fetch;
 use basalt_plan::Prepared;
 use basalt_types::composite::CompositeType;
-use basalt_types::{Datum, TextContext};
+use basalt_types::{Datum, SqlType, TextContext};
 
 use crate::trace::Trace;
 
@@ -23,6 +23,9 @@ pub trait RoutineRunner: SqlRunner {
     /// Returns SQL text that names the domain of the field `at` of `row`, if that has a domain with
     /// constraints.
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String>;
+
+    /// Returns whether a user-defined cast applies to the assignment of a value of `from` to `to`.
+    fn has_user_cast(&self, from: SqlType, to: SqlType) -> bool;
 
     /// Returns the settings for converting between values and text.
     fn text_context(&self) -> TextContext<'_>;

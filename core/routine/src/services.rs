@@ -13,8 +13,8 @@ use basalt_session::Notice;
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
 use basalt_types::composite::CompositeType;
-use basalt_types::function_def::DomainRef;
-use basalt_types::{Datum, TextContext};
+use basalt_types::function_def::{AliasKind, DomainRef};
+use basalt_types::{Datum, SqlType, TextContext};
 
 use crate::frames::Savepoint;
 use crate::routine_context::RoutineContext;
@@ -66,6 +66,16 @@ impl RoutineRunner for RoutineContext<'_> {
         let ring = self.engine.ring_for(&self.context).ok()?;
         let domain = ring.catalog.field_domain(row.oid(), row.shape().field_ids[at])?;
         domain.has_constraints().then(|| DomainRef::new(&domain).type_name())
+    }
+
+    fn has_user_cast(&self, from: SqlType, to: SqlType) -> bool {
+        let Ok(ring) = self.engine.ring_for(&self.context) else { return false };
+        ring.catalog.functions.aliases().any(|def| {
+            let kind = def.alias.map(|alias| alias.kind);
+            matches!(kind, Some(AliasKind::ImplicitCast | AliasKind::AssignmentCast))
+                && def.types() == [from.uncollated(), to.uncollated()]
+                && def.domains().next().is_none()
+        })
     }
 
     fn text_context(&self) -> TextContext<'_> {

@@ -28,12 +28,12 @@ fn schema_of_an_earlier_release_cannot_replace_the_objects_of_an_extension() {
         )
         .apply(&SchemaOp::PutNamespace(schema));
         let operands = "function = never, leftarg = citext, rightarg = citext";
-        session.expect(&format!(r#"create operator "${oid}".= ({operands})"#), "CREATE OPERATOR");
+        session.expect(&format!(r#"create operator "${oid}".= ({operands})"#), "ERROR 0A000");
         session.expect(&format!(r#"create type "${oid}".citext as enum ('y')"#), "CREATE TYPE");
     }
     session.expect("select * from v", "\nt | x\n");
     session.expect(&format!(r#"alter schema "${}" rename to s"#, oids[0]), "ALTER SCHEMA");
-    session.expect("select a operator(s.=) b from t", "\nf\n");
+    session.expect("select enum_range(null::s.citext)", "\n{y}\n");
 }
 
 #[test]

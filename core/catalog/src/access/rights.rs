@@ -245,6 +245,9 @@ pub(super) fn denial_message(catalog: &Catalog, access: Access<'_>) -> String {
             format!("permission denied for aggregate {}", def.name)
         }
         Access::Execute(def) => format!("permission denied for {} {}", def.noun(), def.name),
+        Access::OwnFunction(def) if def.is_cast() => {
+            format!("must be owner of {}", def.description())
+        }
         Access::OwnFunction(def) => {
             format!("must be owner of {} {}", def.noun(), qualified_name(&def.schema, &def.name))
         }

@@ -4,7 +4,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, ExprBuilder, cast, step_budget};
 use basalt_types::collation::Collation;
 use basalt_types::composite::{CompositeField, CompositeType};
-use basalt_types::{Array, Datum, SqlType, text_format, typmod};
+use basalt_types::{Array, Datum, SqlType, stored_name, text_format, typmod};
 
 use super::Interpreter;
 use crate::ast::{Selector, Slot, Sql, Subscript, Target, TypeSpec};
@@ -106,10 +106,11 @@ impl Interpreter<'_> {
     fn convert(&mut self, value: &Value, to: SqlType) -> SqlResult<Datum> {
         let (from, datum) = (value.ty(), value.to_datum());
         step_budget::check_size(&datum)?;
-        if to.element().unwrap_or(to).is_oid_alias() {
-            // A cast to a type such as `regclass` needs the catalog, so it runs as a query.
-            let prepared =
-                self.sql_runner.prepare(&format!("SELECT $1::{}", to.sql_name()), &[from])?;
+        if to.element().unwrap_or(to).is_oid_alias() || self.sql_runner.has_user_cast(from, to) {
+            // A user-defined cast, or one to a type such as `regclass`, needs the catalog, so it runs
+            // as a query.
+            let query = format!("SELECT $1::{}", stored_name::type_name(to.uncollated(), -1));
+            let prepared = self.sql_runner.prepare(&query, &[from])?;
             return self.evaluate_prepared(&prepared, &[datum]);
         }
         let context = self.sql_runner.text_context();

@@ -164,7 +164,7 @@ impl DdlBinder<'_, '_> {
 }
 
 /// Returns a type that `ty` accepts if it is polymorphic, and otherwise `ty`.
-fn sample(ty: SqlType) -> SqlType {
+pub(super) fn sample(ty: SqlType) -> SqlType {
     match ty {
         SqlType::AnyElement | SqlType::AnyNonArray | SqlType::AnyCompatible => SqlType::Int4,
         SqlType::AnyArray | SqlType::AnyCompatibleArray => SqlType::Int4Array,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::DdlRequest;
-use basalt_expr::cast;
+use basalt_expr::{Expr, cast, operator};
 use basalt_parser::{AliasAction, AliasStmt};
 use basalt_plan::Ddl;
 use basalt_types::SqlType;
@@ -15,6 +15,7 @@ use basalt_types::function_def::{
 };
 
 use super::DdlBinder;
+use super::aggregate::sample;
 use crate::bind::DEFAULT_SCHEMA;
 
 impl DdlBinder<'_, '_> {
@@ -101,7 +102,24 @@ impl DdlBinder<'_, '_> {
         def.schema = self.creation_schema(symbol)?;
         def.returns = FunctionReturn { ty, ..FunctionReturn::default() };
         def.alias = Some(Alias { kind: AliasKind::Operator, function: Some(function.oid) });
+        if self.replaces_built_in(&def) {
+            let feature = format!("replacing a built-in operator with {}", def.description());
+            return Err(SqlError::unsupported(feature).with_hint("Choose another symbol."));
+        }
         Ok(Ddl::new("CREATE OPERATOR", DdlRequest::CreateFunction { def, or_replace: false }))
+    }
+
+    /// Returns whether a built-in operator would be used in some place where PostgreSQL uses the
+    /// operator `def`. Constructs such as `IN`, `BETWEEN` and `USING` know only built-in conditions,
+    /// and the choice of an operator considers neither domains nor the position of `pg_catalog`.
+    fn replaces_built_in(&mut self, def: &FunctionDef) -> bool {
+        let [left, right] = [0, 1].map(|at| def.parameters[at].ty);
+        let has_same_types = operator::named(&def.name, true, self.exprs.installed)
+            .any(|own| (own.left, own.right) == (Some(left), right));
+        let may_be_passed_over =
+            def.returns.ty == Some(SqlType::Bool) || def.domains().next().is_some();
+        let [left, right] = [left, right].map(|ty| Expr::null(sample(ty)));
+        has_same_types || may_be_passed_over && self.exprs.binary(&def.name, left, right).is_ok()
     }
 
     fn create_cast(

@@ -46,8 +46,12 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let chosen = self.choose_user_operator(op, &operands);
-        let [left, right] = operands;
+        let [mut left, mut right] = operands;
         let Some((def, is_exact)) = chosen else {
+            if op.name == "||" {
+                left = self.concatenated(left, right.ty())?;
+                right = self.concatenated(right, left.ty())?;
+            }
             return self.binary_in_schema(op, &op.name, left, right);
         };
         if !is_exact {
@@ -66,6 +70,36 @@ impl Binder<'_> {
             }
             None => self.exprs.call(&name.name, args),
         }
+    }
+
+    /// Builds the comparison of a value with one bound of `BETWEEN`. Fails with `0A000` if PostgreSQL
+    /// would use a user-defined operator.
+    pub(super) fn bound_comparison(
+        &mut self,
+        symbol: &'static str,
+        operands: [Expr; 2],
+    ) -> SqlResult<Expr> {
+        if let Some((def, true)) = self.choose_user_operator(&Operator::new(symbol), &operands) {
+            return Err(SqlError::unsupported(format!("{} in BETWEEN", def.description())));
+        }
+        let [value, bound] = operands;
+        self.exprs.binary(symbol, value, bound)
+    }
+
+    /// Applies the user-defined cast to `text`, if there is one, to a `value` that `||` will convert
+    /// to text in order to join it with an operand of the type `other`.
+    fn concatenated(&mut self, value: Expr, other: SqlType) -> SqlResult<Expr> {
+        let ty = value.ty();
+        let is_text = |ty: SqlType| ty == SqlType::Unknown || ty.info().category == 'S';
+        let is_converted = is_text(other)
+            && !is_text(ty)
+            && ty.element().is_none()
+            && self.user_cast([ty, SqlType::Text], CastContext::Explicit).is_some()
+            && !operator::named("||", true, self.exprs.installed).any(|own| own.right == ty);
+        if !is_converted {
+            return Ok(value);
+        }
+        self.with_user_cast(value, SqlType::Text, CastContext::Explicit)
     }
 
     /// Returns the user-defined operator `op` that fits `operands` best, and whether it fits them
@@ -99,11 +133,21 @@ impl Binder<'_> {
         else {
             return None;
         };
+        let built_in = || operator::named(&op.name, true, self.exprs.installed);
         let is_hidden = op.schema.is_none()
-            && operator::named(&op.name, true, self.exprs.installed)
-                .any(|built_in| (built_in.left, built_in.right) == (Some(assumed[0]), assumed[1]));
-        let is_exact = (def.types() == assumed || op.schema.is_some()) && !is_hidden;
-        Some((def, is_exact))
+            && built_in().any(|own| (own.left, own.right) == (Some(assumed[0]), assumed[1]));
+        // Beside an untyped operand, only the type of the other one counts.
+        let fits_typed_operand = match (given, &def.types()[..]) {
+            ([ty, SqlType::Unknown], [left, _]) => {
+                ty == *left && built_in().all(|own| own.left != Some(ty))
+            }
+            ([SqlType::Unknown, ty], [_, right]) => {
+                ty == *right && built_in().all(|own| own.right != ty)
+            }
+            _ => false,
+        };
+        let fits_best = def.types() == assumed || fits_typed_operand || op.schema.is_some();
+        Some((def, fits_best && !is_hidden))
     }
 
     /// Returns the name of the function that the operator or cast `def` calls.
@@ -114,6 +158,20 @@ impl Binder<'_> {
         }
         let called = function::by_oid(oid).map(|called| QualifiedName::plain(&called.name));
         called.ok_or_else(|| SqlError::internal(format!("{} has no function", def.description())))
+    }
+
+    /// Returns the user-defined cast between `types`, if there is one that `context` allows.
+    fn user_cast(&self, types: [SqlType; 2], context: CastContext) -> Option<Arc<FunctionDef>> {
+        let applies = |def: &Arc<FunctionDef>| {
+            let needed = match def.alias.map(|alias| alias.kind) {
+                Some(AliasKind::ImplicitCast) => CastContext::Implicit,
+                Some(AliasKind::AssignmentCast) => CastContext::Assignment,
+                Some(AliasKind::ExplicitCast) => CastContext::Explicit,
+                Some(AliasKind::Operator | AliasKind::SearchConfiguration) | None => return false,
+            };
+            needed <= context && def.types() == types && def.domains().next().is_none()
+        };
+        self.context.catalog.aliases().into_iter().find(applies)
     }
 
     /// Applies the user-defined cast from the type of `value` to `ty`, if there is one that `context`
@@ -128,16 +186,15 @@ impl Binder<'_> {
         if types[0] == types[1] || types[0] == SqlType::Unknown {
             return Ok(value);
         }
-        let applies = |def: &Arc<FunctionDef>| {
-            let needed = match def.alias.map(|alias| alias.kind) {
-                Some(AliasKind::ImplicitCast) => CastContext::Implicit,
-                Some(AliasKind::AssignmentCast) => CastContext::Assignment,
-                Some(AliasKind::ExplicitCast) => CastContext::Explicit,
-                Some(AliasKind::Operator | AliasKind::SearchConfiguration) | None => return false,
-            };
-            needed <= context && def.types() == types && def.domains().next().is_none()
-        };
-        let Some(def) = self.context.catalog.aliases().into_iter().find(applies) else {
+        let Some(def) = self.user_cast(types, context) else {
+            // A built-in conversion of the array would not call the function for its elements.
+            if let [Some(from), Some(to)] = types.map(|ty| ty.element())
+                && let Some(def) = self.user_cast([from, to], context)
+                && def.support_functions().next().is_some()
+            {
+                let feature = format!("applying the {} to an array", def.description());
+                return Err(SqlError::unsupported(feature));
+            }
             return Ok(value);
         };
         self.access.relations.definitions.push(def.version);

@@ -795,10 +795,10 @@ impl Binder<'_> {
             self.charge_inlined_nodes(nodes)?;
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
-        let above = self.exprs.binary(above, input.clone(), low)?;
+        let above = self.bound_comparison(above, [input.clone(), low])?;
         // The first comparison may give a parameter the type that the upper bound needs.
         let high = self.operand(high, at)?;
-        let below = self.exprs.binary(below, input, high)?;
+        let below = self.bound_comparison(below, [input, high])?;
         if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
     }
 
