@@ -62,8 +62,9 @@ fn create_range(cursor: &mut Cursor<'_>, name: QualifiedName) -> SqlResult<TypeS
         cursor.expect_token(&Token::Eq)?;
         match attribute.as_str() {
             "subtype" => subtype = Some(cursor.type_name()?),
-            // The first only guides PostgreSQL's GiST, and every dump has the second.
-            "subtype_diff" | "multirange_type_name" => drop(cursor.qualified_name()?),
+            // It only guides the page splits of PostgreSQL's GiST.
+            "subtype_diff" => drop(cursor.qualified_name()?),
+            "multirange_type_name" => check_multirange_name(&cursor.qualified_name()?, &name)?,
             other => return Err(SqlError::unsupported(format!("type attribute \"{other}\""))),
         }
         Ok(())
@@ -71,6 +72,21 @@ fn create_range(cursor: &mut Cursor<'_>, name: QualifiedName) -> SqlResult<TypeS
     cursor.expect_token(&Token::RParen)?;
     let missing = || SqlError::new(SqlState::SyntaxError, "type attribute \"subtype\" is required");
     Ok(TypeStmt::CreateRange { name, subtype: subtype.ok_or_else(missing)? })
+}
+
+/// Fails with `0A000` unless `multirange` is the name that PostgreSQL derives from that of `range`.
+/// There is no multirange type, but every dump states that default.
+fn check_multirange_name(multirange: &QualifiedName, range: &QualifiedName) -> SqlResult<()> {
+    let derived = if range.name.contains("range") {
+        range.name.replacen("range", "multirange", 1)
+    } else {
+        format!("{}_multirange", range.name)
+    };
+    if multirange.name == derived && multirange.schema == range.schema {
+        return Ok(());
+    }
+    Err(SqlError::unsupported("a user-defined multirange type")
+        .with_hint("Omit the attribute multirange_type_name."))
 }
 
 /// Parses the field list of a composite type: `(name type, …)`.
