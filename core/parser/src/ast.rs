@@ -171,6 +171,7 @@ pub enum Definition {
         name: QualifiedName,
         if_not_exists: bool,
         is_temporary: bool,
+        is_unlogged: bool,
         stmt: SequenceStmt,
     },
     AlterSequence {

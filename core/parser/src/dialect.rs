@@ -242,7 +242,7 @@ impl Dialect for BasaltDialect {
             }
             Token::Sharp => {
                 // Nor does it have a place for this operator of `intarray`.
-                parser.advance_token();
+                (0..=end).for_each(|_| parser.advance_token());
                 let operand = parser.parse_subexpr(other);
                 return Some(operand.map(|operand| unary_call("icount".into(), operand)));
             }
@@ -410,15 +410,20 @@ impl BasaltDialect {
     }
 }
 
-/// Recognizes `OPERATOR(pg_catalog.op)` or `OPERATOR(op)` without consuming it. Returns the positions
-/// of the operator and of the closing parenthesis among the upcoming tokens.
+/// Recognizes `OPERATOR(pg_catalog.op)` or `OPERATOR(op)` without consuming it. The operator of an
+/// extension can have any schema. Returns the positions of the operator and of the closing
+/// parenthesis among the upcoming tokens.
 fn qualified_prefix_operator(parser: &Parser) -> Option<(usize, usize)> {
     let token = |nth: usize| &parser.peek_nth_token_ref(nth).token;
     if crate::keyword_of(token(0)) != Keyword::OPERATOR || *token(1) != Token::LParen {
         return None;
     }
     let is_built_in = matches!(token(2), Token::Word(schema) if is_word(schema, "pg_catalog"));
-    let position = if is_built_in && *token(3) == Token::Period { 4 } else { 2 };
+    let is_of_extension = match token(4) {
+        Token::CustomBinaryOperator(name) => name == "%%" || name == "%#",
+        other => *other == Token::Sharp,
+    };
+    let position = if (is_built_in || is_of_extension) && *token(3) == Token::Period { 4 } else { 2 };
     (*token(position + 1) == Token::RParen).then_some((position, position + 1))
 }
 

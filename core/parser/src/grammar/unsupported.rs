@@ -68,7 +68,9 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("CREATE TABLE", "COMPRESSION", "COMPRESSION"),
     ("CREATE TABLE", "OF", "a typed table"),
     ("", "ROWS FROM (", "this form of ROWS FROM"),
-    ("", "RETURNING WITH ( _ AS", "RETURNING WITH"),
+    ("ALTER TABLE", "SET EXPRESSION", "SET EXPRESSION"),
+    ("CREATE", "CONSTRAINT _ NOT NULL _", "NOT NULL as a table constraint"),
+    ("ALTER TABLE", "ADD CONSTRAINT _ NOT NULL", "NOT NULL as a table constraint"),
     ("", "AT LOCAL", "AT LOCAL"),
     ("CREATE AGGREGATE", "ORDER BY", "a user-defined ordered-set aggregate"),
     ("CREATE AGGREGATE", "ORDER BY _", "a user-defined ordered-set aggregate"),
@@ -132,6 +134,7 @@ const CLAUSES: &[(&str, &str, &str)] = &[
 /// anywhere after the opening tokens is reported as an unsupported feature. Each entry holds the
 /// statement's leading keywords, the opening tokens and the feature name.
 const OPENINGS: &[(&str, &str, &str)] = &[
+    ("", "RETURNING WITH (", "RETURNING WITH"),
     ("", "XMLEXISTS (", "XMLEXISTS"),
     ("", "XMLPARSE (", "XMLPARSE"),
     ("", "XMLROOT (", "XMLROOT"),

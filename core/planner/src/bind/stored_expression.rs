@@ -155,9 +155,15 @@ impl Binder<'_> {
     ) -> SqlResult<()> {
         for column in columns {
             let name = column.name.value.clone();
-            let Some(expr) = column.options.iter().find_map(generation) else {
-                continue;
-            };
+            let mut clauses = column.options.iter().filter_map(generation);
+            let Some(expr) = clauses.next() else { continue };
+            if clauses.next().is_some() {
+                let message = format!(
+                    "multiple generation clauses specified for column \"{name}\" of table \"{}\"",
+                    table.name
+                );
+                return Err(SqlError::new(SqlState::SyntaxError, message));
+            }
             let Some(at) = table.columns.iter().position(|existing| existing.name == name) else {
                 continue;
             };

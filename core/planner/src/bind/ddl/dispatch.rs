@@ -53,9 +53,14 @@ impl DdlBinder<'_, '_> {
             Definition::ReassignOwned { from, to } => self.reassign_owned(from, to),
             Definition::DropOwned { roles, cascade } => self.drop_owned(roles, *cascade),
             Definition::Comment(stmt) => self.comment(stmt),
-            Definition::CreateSequence { name, if_not_exists, is_temporary, stmt } => {
+            Definition::CreateSequence { name, if_not_exists, is_temporary, is_unlogged, stmt } => {
                 let temporary = is_temporary.then_some(OnCommit::PreserveRows);
-                self.create_sequence(name, *if_not_exists, temporary, stmt)
+                let mut ddl = self.create_sequence(name, *if_not_exists, temporary, stmt)?;
+                if *is_unlogged {
+                    let name = &name.name;
+                    ddl.notices.push(format!("UNLOGGED has no effect: sequence \"{name}\" is logged"));
+                }
+                Ok(ddl)
             }
             Definition::Statistics(stmt) => self.statistics_statement(stmt),
             Definition::Trigger(stmt) => self.trigger_statement(stmt),
