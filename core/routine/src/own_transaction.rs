@@ -82,6 +82,7 @@ impl RoutineContext<'_> {
         }
         self.release_locks_since(0);
         self.begin_for_session();
+        self.context.routines.has_new_transaction.set(true);
         Ok(())
     }
 

@@ -220,10 +220,17 @@ impl<E: Engine> Session<E> {
 
     /// Processes messages until the connection ends.
     pub async fn serve(&mut self) {
-        let shared = self.client.shared.clone();
+        let (shared, routines) = (self.client.shared.clone(), self.context.routines.clone());
+        let (engine, settings) = (self.engine.clone(), self.settings.clone());
         let mut messages = std::pin::pin!(self.handle_messages());
         std::future::poll_fn(|context| {
             let progress = messages.as_mut().poll(context);
+            // A timer that is not running means that the procedure has already ended.
+            if routines.has_new_transaction.take() && shared.transaction_timer.borrow().is_some() {
+                let timeout = settings.borrow().timeouts().transaction;
+                let timer = timeout.map(|timeout| engine.deadline(engine.now() + timeout));
+                shared.transaction_timer.replace(timer);
+            }
             // This comes last, because a message may have started the timer.
             shared.poll_transaction_timer(context);
             progress
