@@ -631,7 +631,10 @@ fn decode_array(
     bytes: &[u8],
 ) -> SqlResult<Datum> {
     let mut words = WordReader(bytes);
-    let (dimensions, _has_nulls, oid) = (words.word()?, words.word()?, words.word()?);
+    let (dimensions, has_nulls, oid) = (words.word()?, words.word()?, words.word()?);
+    if !matches!(has_nulls, 0 | 1) {
+        return Err(invalid("invalid array flags"));
+    }
     let (given, wanted) = (oid as u32, element.info().oid);
     if given != wanted
         && given.max(wanted) < FIXED_OIDS_END
@@ -661,7 +664,8 @@ fn decode_array(
         let len = words.word()?;
         values.push(match usize::try_from(len) {
             Ok(len) => growth.add(len, element_codec(element, words.bytes(len)?)?)?,
-            Err(_) => Datum::Null,
+            Err(_) if len == -1 => Datum::Null,
+            Err(_) => return Err(wrong_length()),
         });
     }
     if !words.0.is_empty() {
@@ -753,6 +757,28 @@ mod tests {
         assert!(decode(SqlType::Numeric, &digit).unwrap_err().message.contains("invalid digit"));
         let count = [0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 23, 0x7f, 255, 255, 255, 0, 0, 0, 1];
         assert!(decode(SqlType::Int4Array, &count).is_err());
+    }
+
+    #[test]
+    fn every_field_of_a_header_is_checked() {
+        let array: &[u8] =
+            &[0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 23, 0, 0, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255];
+        let address: &[u8] = &[2, 32, 0, 4, 10, 0, 0, 1];
+        let range: &[u8] = &[0x12, 0, 0, 0, 4, 0, 0, 0, 7];
+        // Each case has a valid value, and the position and the new value of one of its bytes.
+        let cases = [
+            (SqlType::Int4Array, array, 7, 2),
+            (SqlType::Int4Array, array, 23, 254),
+            (SqlType::Inet, address, 0, 3),
+            (SqlType::Inet, address, 3, 16),
+            (SqlType::Int4Range, range, 0, 1),
+        ];
+        for (ty, valid, at, byte) in cases {
+            receive(ty, valid).unwrap();
+            let mut damaged = valid.to_vec();
+            damaged[at] = byte;
+            assert_eq!(receive(ty, &damaged).unwrap_err().state.code(), "22P03", "{ty:?} {at}");
+        }
     }
 
     proptest! {

@@ -158,7 +158,9 @@ impl Inet {
         };
         let (header, address) = bytes.split_first_chunk::<4>().ok_or_else(invalid)?;
         let address = decode_address(address).ok_or_else(invalid)?;
-        if u32::from(header[1]) > width(address) {
+        let family = if address.is_ipv4() { IPV4 } else { IPV6 };
+        let has_length = u32::from(header[3]) * 8 == width(address);
+        if header[0] != family || !has_length || u32::from(header[1]) > width(address) {
             return Err(invalid());
         }
         let inet = Inet { address, bits: header[1] };

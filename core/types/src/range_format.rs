@@ -204,7 +204,7 @@ pub fn decode(ty: SqlType, mut bytes: &[u8]) -> SqlResult<Datum> {
 fn decode_range(subtype: SqlType, bytes: &[u8]) -> SqlResult<Option<Bounds>> {
     let (flags, mut rest) = bytes.split_first().ok_or_else(too_short)?;
     if flags & EMPTY != 0 {
-        return Ok(None);
+        return if rest.is_empty() { Ok(None) } else { Err(wrong_length()) };
     }
     let mut bound = |absent: u8, inclusive: u8| -> SqlResult<Bound> {
         if flags & absent != 0 {

@@ -19,7 +19,11 @@ pub fn check(text: &str) -> SqlResult<()> {
 }
 
 fn check_events(text: &str) -> Result<(), String> {
+    if text.bytes().any(|byte| byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')) {
+        return Err("A control character is not allowed.".to_owned());
+    }
     let (mut reader, mut depth, mut has_declarations) = (Reader::from_str(text), 0usize, false);
+    reader.config_mut().check_comments = true;
     loop {
         charge(EVENT_STEPS);
         match reader.read_event().map_err(|error| error.to_string())? {
@@ -30,6 +34,10 @@ fn check_events(text: &str) -> Result<(), String> {
             Event::Empty(tag) => check_tag(&tag)?,
             // The reader has matched the tag with its start.
             Event::End(_) => depth = depth.saturating_sub(1),
+            Event::PI(instruction) => check_name(instruction.target())?,
+            Event::Text(text) if text.windows(3).any(|part| part == b"]]>") => {
+                return Err("The sequence \"]]>\" is not allowed in text.".to_owned());
+            }
             Event::DocType(_) => has_declarations = true,
             Event::GeneralRef(entity) => {
                 let character = entity.resolve_char_ref().map_err(|error| error.to_string())?;
@@ -46,15 +54,27 @@ fn check_events(text: &str) -> Result<(), String> {
 }
 
 fn check_tag(tag: &BytesStart<'_>) -> Result<(), String> {
-    let starts_name =
-        |byte: &u8| byte.is_ascii_alphabetic() || matches!(byte, b'_' | b':' | 0x80..);
-    if !tag.name().into_inner().first().is_some_and(starts_name) {
-        return Err("An element name is invalid.".to_owned());
-    }
+    check_name(tag.name().into_inner())?;
     for (earlier, attribute) in tag.attributes().enumerate() {
         // Each attribute is compared with the earlier ones.
         charge(EVENT_STEPS + earlier);
-        attribute.map_err(|error| error.to_string())?;
+        let attribute = attribute.map_err(|error| error.to_string())?;
+        check_name(attribute.key.into_inner())?;
+        let mut references = attribute.value.split(|byte| *byte == b'&').skip(1);
+        if attribute.value.contains(&b'<') || references.any(|rest| !rest.contains(&b';')) {
+            return Err("An attribute value has an unescaped \"<\" or \"&\".".to_owned());
+        }
     }
     Ok(())
+}
+
+/// Checks the ASCII characters of the name of an element, an attribute or an instruction.
+fn check_name(name: &[u8]) -> Result<(), String> {
+    let may_start = |byte: &u8| byte.is_ascii_alphabetic() || matches!(byte, b'_' | b':' | 0x80..);
+    let may_follow = |byte: &u8| may_start(byte) || matches!(byte, b'0'..=b'9' | b'-' | b'.');
+    if name.first().is_some_and(may_start) && name.iter().all(may_follow) {
+        Ok(())
+    } else {
+        Err("A name is invalid.".to_owned())
+    }
 }
