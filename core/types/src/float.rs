@@ -4,7 +4,8 @@
 //! scientific notation with at least two exponent digits is used below 10^-4 and from 10^15 (10^6
 //! for `real`) upward. If `extra_float_digits` is less than 1, output follows C's `%g` instead.
 //!
-//! The digits differ from Rust's shortest representation in one case. PostgreSQL never outputs a
+//! The digits differ from Rust's shortest representation in two cases. Of two equally near decimals,
+//! PostgreSQL outputs the one with an even last digit. And it never outputs a
 //! decimal that is exactly halfway between two adjacent floats, because a parser that does not
 //! round half to even could return the other float. Such midpoints arise only between about 2^20
 //! and 2^140.
@@ -113,6 +114,15 @@ fn write<F: Float>(value: F, extra_digits: i8, out: &mut Vec<u8>) {
 /// with the decimal exponent of its first digit.
 fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     let mut text = format!("{value:e}");
+    if text.len() > F::DIGITS as usize + 2 && has_short_fraction(value.to_f64()) {
+        // The shortest form rounds a tie up, and one with a given precision rounds it to even.
+        let mantissa = text.bytes().take_while(|byte| *byte != b'e');
+        let precision = mantissa.filter(u8::is_ascii_digit).count() - 1;
+        let even = format!("{value:.precision$e}");
+        if even.parse::<F>().ok() == Some(value) {
+            text = even;
+        }
+    }
     if may_be_midpoint(value) {
         let mut precision = 0;
         while is_midpoint(value, &text) {
@@ -129,6 +139,12 @@ fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     let digits = digits.trim_end_matches('0');
     let digits = if digits.is_empty() { "0" } else { digits };
     (digits.to_owned(), exponent.parse().expect("the exponent is a number"))
+}
+
+/// Returns whether `value` has so few binary places that it may lie halfway between two shortest
+/// decimals. Each binary place adds a decimal one, and 5<sup>27</sup> already has 19 digits.
+fn has_short_fraction(value: f64) -> bool {
+    value.fract() != 0.0 && (value * f64::from(1u32 << 26)).fract() == 0.0
 }
 
 fn may_be_midpoint<F: Float>(value: F) -> bool {
@@ -270,6 +286,8 @@ mod tests {
     fn float4_output_matches_postgres() {
         let cases = [
             (123_456.0, "123456"),
+            (300.0 + 17.0 / 64.0, "300.26562"),
+            (2.5 + 1.0 / 256.0, "2.5039062"),
             (1_000_000.0, "1e+06"),
             (100_000.0, "100000"),
             (0.1, "0.1"),
