@@ -2,8 +2,8 @@
 
 use crate::print::string;
 use crate::tree::{
-    Expr, Function, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction, JsonFunction, JsonInput, JsonKind,
-    JsonMember, JsonTable, JsonValue, JsonVariable, JsonWrapper, TypeName,
+    Expr, Function, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction, JsonFunction, JsonInput,
+    JsonKind, JsonMember, JsonTable, JsonValue, JsonVariable, JsonWrapper, TypeName,
 };
 use crate::writer::{Print, SqlWriter, commas, optional, prefixed, put, when};
 

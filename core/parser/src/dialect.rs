@@ -423,7 +423,8 @@ fn qualified_prefix_operator(parser: &Parser) -> Option<(usize, usize)> {
         Token::CustomBinaryOperator(name) => name == "%%" || name == "%#",
         other => *other == Token::Sharp,
     };
-    let position = if (is_built_in || is_of_extension) && *token(3) == Token::Period { 4 } else { 2 };
+    let position =
+        if (is_built_in || is_of_extension) && *token(3) == Token::Period { 4 } else { 2 };
     (*token(position + 1) == Token::RParen).then_some((position, position + 1))
 }
 

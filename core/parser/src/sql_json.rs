@@ -12,10 +12,10 @@
 //! aggregates such as `json_agg_strict`.
 
 use basalt_ast::{
-    Arguments, ColumnAlias, Expr, Function, Ident, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction,
-    JsonFunction, JsonInput, JsonMember, JsonOptions, JsonTable, JsonValue, JsonVariable,
-    JsonWrapper, QualifiedName, Query, Select, SelectItem, SetExpr, Span, TableAlias, TableFactor,
-    TableSource, TableWithJoins, TypeName, Value,
+    Arguments, ColumnAlias, Expr, Function, Ident, JsonBehavior, JsonColumn, JsonExpr,
+    JsonExtraction, JsonFunction, JsonInput, JsonMember, JsonOptions, JsonTable, JsonValue,
+    JsonVariable, JsonWrapper, QualifiedName, Query, Select, SelectItem, SetExpr, Span, TableAlias,
+    TableFactor, TableSource, TableWithJoins, TypeName, Value,
 };
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::Charging;
@@ -113,7 +113,9 @@ fn length_with_clauses(tokens: &[&TokenWithSpan]) -> Option<usize> {
                 has_clause = match before.token {
                     Token::Period => false,
                     Token::RBracket => starts_clause(token),
-                    Token::LParen => ["returning", "select", "with"].iter().any(|of| is_word(token, of)),
+                    Token::LParen => {
+                        ["returning", "select", "with"].iter().any(|of| is_word(token, of))
+                    }
                     _ => follows_operand && starts_clause(token),
                 };
             }
@@ -249,7 +251,8 @@ fn aggregated(value: JsonValue) -> Expr {
 /// after `RETURNING`.
 fn aggregate(family: &str, args: Arguments, options: JsonOptions) -> Expr {
     let JsonOptions { omits_nulls, has_unique_keys, returning } = options;
-    let returns = |name: &str| returning.as_ref().is_some_and(|ty| ty.name.name == name && !ty.is_array);
+    let returns =
+        |name: &str| returning.as_ref().is_some_and(|ty| ty.name.name == name && !ty.is_array);
     let (is_binary, is_text) = (returns("jsonb"), returns("text"));
     let needs_conversion = returning.is_some() && !is_binary && !returns("json");
     let name = [
@@ -259,7 +262,8 @@ fn aggregate(family: &str, args: Arguments, options: JsonOptions) -> Expr {
         if omits_nulls { "_strict" } else { "" },
     ];
     let call = Function::new(QualifiedName::built_in(&name.concat()), Vec::new());
-    let value = Expr::Function(Box::new(Function { is_keyword: returning.is_none(), args, ..call }));
+    let value =
+        Expr::Function(Box::new(Function { is_keyword: returning.is_none(), args, ..call }));
     if !needs_conversion {
         value
     } else if is_text {

@@ -14,12 +14,19 @@ use crate::token_cursor::Cursor;
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let is_unlogged = cursor.consume_keywords(&["CREATE", "UNLOGGED", "SEQUENCE"]);
     let mut spellings = ["TEMPORARY", "TEMP"].into_iter();
-    let is_temporary = !is_unlogged && spellings.any(|word| cursor.consume_keywords(&["CREATE", word, "SEQUENCE"]));
+    let is_temporary = !is_unlogged
+        && spellings.any(|word| cursor.consume_keywords(&["CREATE", word, "SEQUENCE"]));
     if is_unlogged || is_temporary || cursor.consume_keywords(&["CREATE", "SEQUENCE"]) {
         let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let name = cursor.qualified_name()?;
         let stmt = options(cursor)?;
-        return Ok(Some(Definition::CreateSequence { name, if_not_exists, is_temporary, is_unlogged, stmt }));
+        return Ok(Some(Definition::CreateSequence {
+            name,
+            if_not_exists,
+            is_temporary,
+            is_unlogged,
+            stmt,
+        }));
     }
     if cursor.consume_keywords(&["ALTER", "SEQUENCE"]) {
         let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);

@@ -55,7 +55,8 @@ impl<'a> Lowering<'a> {
             }
             JsonCall::Aggregate(mut expr) => {
                 shift(&mut expr, offset);
-                let (span, mut filter, mut over) = (clauses.name.span, clauses.filter, clauses.over);
+                let (span, mut filter, mut over) =
+                    (clauses.name.span, clauses.filter, clauses.over);
                 expr.visit_while(&mut |node| {
                     let NodeMut::Expr(Expr::Function(aggregate)) = node else { return true };
                     aggregate.name.span = span;

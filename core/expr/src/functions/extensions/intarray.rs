@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{Charging, retain};
-use basalt_types::array::check_element_count;
+use basalt_types::array::{ArrayDims, check_element_count};
 use basalt_types::extension::intarray::formula;
 use basalt_types::inverted::Strategy::{ContainedBy, Contains, Overlaps, Satisfies};
 use basalt_types::{Array, Datum, FormatSettings, SqlType};
@@ -52,7 +52,7 @@ static ROWS: &[Function] = &[
     row(14_122, "sort", &[INTS], INTS, |a, _| sort(a, "asc")),
     row(14_123, "sort_asc", &[INTS], INTS, |a, _| sort(a, "asc")),
     row(14_124, "sort_desc", &[INTS], INTS, |a, _| sort(a, "desc")),
-    row(14_125, "uniq", &[INTS], INTS, |a, _| build(list(a, 0)?.chunk_by(|x, y| x == y).map(|run| run[0]))),
+    row(14_125, "uniq", &[INTS], INTS, |a, _| unique(a)),
     row(14_126, "idx", &[INTS, INT4], INT4, |a, _| position(&list(a, 0)?, integer(a, 1)?)),
     row(14_127, "subarray", &[INTS, INT4, INT4], INTS, |a, _| subarray(a, integer(a, 2)?)),
     row(14_128, "subarray", &[INTS, INT4], INTS, |a, _| subarray(a, 0)),
@@ -118,6 +118,19 @@ fn sort(args: &[Datum], direction: &str) -> SqlResult<Datum> {
     }
     let elements = numbers.into_iter().map(Datum::Int4).collect();
     Ok(Datum::Array(Array::new(array(args, 0)?.lengths(), elements)))
+}
+
+/// Removes the adjacent duplicates from an array, which keeps its lower bound.
+fn unique(args: &[Datum]) -> SqlResult<Datum> {
+    let numbers = list(args, 0)?;
+    let runs = numbers.chunk_by(|x, y| x == y).charging(8);
+    let elements: Vec<Datum> = runs.map(|run| Datum::Int4(run[0])).collect();
+    let before = array(args, 0)?.lengths();
+    if elements.len() == numbers.len() {
+        return Ok(args[0].clone());
+    }
+    let lengths = ArrayDims::new(&[elements.len()])?.starting_at(before.lower_bounds())?;
+    Ok(Datum::Array(Array::new(lengths, elements)))
 }
 
 fn position(numbers: &[i32], wanted: i64) -> SqlResult<Datum> {

@@ -58,7 +58,8 @@ impl DdlBinder<'_, '_> {
                 let mut ddl = self.create_sequence(name, *if_not_exists, temporary, stmt)?;
                 if *is_unlogged {
                     let name = &name.name;
-                    ddl.notices.push(format!("UNLOGGED has no effect: sequence \"{name}\" is logged"));
+                    ddl.notices
+                        .push(format!("UNLOGGED has no effect: sequence \"{name}\" is logged"));
                 }
                 Ok(ddl)
             }

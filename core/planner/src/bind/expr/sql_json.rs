@@ -473,11 +473,10 @@ fn integer(value: i32) -> Expr {
 fn may_make_datetimes(path: &Expr) -> bool {
     match path {
         Expr::Cast { input, .. } => may_make_datetimes(input),
-        Expr::Constant { value: Datum::Text(text), .. } => {
-            text.to_ascii_lowercase().match_indices("datetime").any(|(at, name)| {
-                text[at + name.len()..].trim_start().starts_with('(')
-            })
-        }
+        Expr::Constant { value: Datum::Text(text), .. } => text
+            .to_ascii_lowercase()
+            .match_indices("datetime")
+            .any(|(at, name)| text[at + name.len()..].trim_start().starts_with('(')),
         _ => true,
     }
 }

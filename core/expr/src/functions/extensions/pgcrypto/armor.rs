@@ -68,7 +68,7 @@ pub(super) fn armor(args: &[Datum]) -> SqlResult<Datum> {
 /// Implements `dearmor`.
 pub(super) fn dearmor(args: &[Datum]) -> SqlResult<Datum> {
     let corrupt = || failure("Corrupt ascii-armor");
-    let mut lines = text(args, 0)?.lines().charging(20).map(str::trim_ascii_end);
+    let mut lines = text(args, 0)?.lines().charging(20).map(str::trim_ascii);
     lines.find(|line| line.starts_with("-----BEGIN")).ok_or_else(corrupt)?;
     lines.find(|line| line.is_empty()).ok_or_else(corrupt)?;
     let mut encoded = String::new();
@@ -76,7 +76,7 @@ pub(super) fn dearmor(args: &[Datum]) -> SqlResult<Datum> {
         let line = lines.next().ok_or_else(corrupt)?;
         match line.strip_prefix('=') {
             Some(expected) if expected.len() == 4 => break expected,
-            _ => encoded += line.trim_ascii_start(),
+            _ => encoded += line,
         }
         retain(2 * line.len());
     };

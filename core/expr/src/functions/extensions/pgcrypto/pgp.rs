@@ -137,10 +137,13 @@ impl Derivation {
 
     /// Returns the key for the `cipher` with this number.
     fn key(self, password: &[u8], cipher: u8, budget: &StepBudget) -> SqlResult<Vec<u8>> {
+        if password.is_empty() {
+            return Err(failure("Illegal argument to function"));
+        }
         let (length, mut key) = (key_bytes(cipher)?, Vec::new());
         let unit = [&self.salt[..if self.mode > 0 { 8 } else { 0 }], password].concat();
         let total = unit.len().max(if self.mode == 3 { hashed_bytes(self.count) } else { 0 });
-        let repeated = unit.repeat(4_096 / unit.len().max(1) + 1);
+        let repeated = unit.repeat(4_096 / unit.len() + 1);
         let hash = match self.digest {
             1 => hash_repeatedly::<md5::Md5>,
             2 => hash_repeatedly::<sha1::Sha1>,
