@@ -19,7 +19,7 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
 use basalt_types::index_options::IndexOptions;
-use basalt_types::inverted::{InvertedIndex, OperatorClass};
+use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexMethod, TableRef};
 use basalt_types::stored_tree::StoredTree;
 
@@ -317,7 +317,7 @@ impl DdlBinder<'_, '_> {
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
         let (mut classes, mut tree_classes) = (Vec::new(), Vec::new());
-        let mut class_parameters = Vec::new();
+        let (mut class_parameters, mut types) = (Vec::new(), Vec::new());
         for column in &create.columns {
             let key = self.without_own_collation(&column.key.expr, &table)?;
             let (name, expression) = match key.without_parens() {
@@ -341,6 +341,7 @@ impl DdlBinder<'_, '_> {
                     ));
                 }
             };
+            types.push(ty);
             let (class, order) = (&column.operator_class, &column.key);
             if let Some(method) = inverted {
                 classes.push(self.inverted_class(method, ty, class.as_ref(), order)?);
@@ -372,9 +373,10 @@ impl DdlBinder<'_, '_> {
         if class_parameters.iter().all(Option::is_none) {
             class_parameters.clear();
         }
-        let notice =
-            |class: &OperatorClass| super::gin_index::unserved_notice(&table, *class, inverted?);
-        let notices = classes.iter().filter_map(notice).collect();
+        let notices = match inverted {
+            Some(method) => super::gin_index::unserved_notices(&table, &classes, method),
+            None => Vec::from_iter(index_options::unserved_notice(tree_method, &types)),
+        };
         let request = CreateIndexRequest {
             schema,
             table: table.name.clone(),

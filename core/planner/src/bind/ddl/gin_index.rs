@@ -29,8 +29,25 @@ pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
     )
 }
 
-/// Returns the notice for an index of `table` that cannot serve the operators of its `class`.
-pub(super) fn unserved_notice(
+/// Returns the notices for an index of `table` that cannot serve the operators of its `classes`.
+pub(super) fn unserved_notices(
+    table: &TableDef,
+    classes: &[OperatorClass],
+    method: InvertedMethod,
+) -> Vec<String> {
+    // Beside other columns, a scalar is declared for its equality, as in `(room, during)`.
+    // A bloom index has no other operator.
+    let is_scalar = |class: &OperatorClass| *class == OperatorClass::Scalar;
+    if method != InvertedMethod::Bloom && classes.iter().all(is_scalar) {
+        let method = method.name();
+        return vec![format!(
+            "a {method} index on scalars does not speed up operators other than ="
+        )];
+    }
+    classes.iter().filter_map(|class| unserved_notice(table, *class, method)).collect()
+}
+
+fn unserved_notice(
     table: &TableDef,
     class: OperatorClass,
     method: InvertedMethod,

@@ -72,6 +72,13 @@ pub(super) fn tree_class(method: TreeMethod, ty: SqlType, name: Option<&str>) ->
     }
 }
 
+/// Returns the notice for an index on columns of these `types` if the B-tree that stands in for its
+/// `method` cannot serve their operators.
+pub(super) fn unserved_notice(method: TreeMethod, types: &[SqlType]) -> Option<String> {
+    (method == TreeMethod::Brin && types.iter().any(|ty| ty.subtype().is_some()))
+        .then(|| "a brin index on ranges does not speed up overlap or containment".to_owned())
+}
+
 /// Returns the storage parameters in `WITH (…)`. Fails with 22023 unless they are valid for the
 /// access method called `method`.
 pub(super) fn parameters(
