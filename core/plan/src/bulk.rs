@@ -108,6 +108,30 @@ impl Prepared {
             && !(effects.reads_statement_time || effects.reads_channels || effects.reads_connection)
     }
 
+    /// Returns whether an execution that is undone and repeated cannot be told from a single one. The
+    /// only volatile calls that this allows are those that draw the hidden keys of new rows.
+    pub fn is_repeatable(&self) -> bool {
+        let effects = &self.access.effects;
+        !effects.uses_sequences && (!effects.is_volatile || self.draws_only_hidden_keys())
+    }
+
+    fn draws_only_hidden_keys(&self) -> bool {
+        let Plan::Insert(insert) = &self.plan else { return false };
+        let (exprs, input) = match &insert.source {
+            Physical::Project { input, exprs } => (exprs.as_slice(), &**input),
+            source => (&[][..], source),
+        };
+        let Physical::Values { rows } = input else { return false };
+        let is_key = |expr: &Expr| matches!(expr, Expr::Call { function, .. } if function.oid == basalt_expr::HIDDEN_KEY.oid);
+        let all = || rows.iter().flatten().chain(exprs).chain(insert.returning.iter().flatten());
+        matches!(insert.on_conflict, OnConflict::Error)
+            && insert.policies.is_empty()
+            && self.subqueries.is_empty()
+            && self.plan.returning_query().is_none()
+            && all().any(is_key)
+            && all().all(|expr| is_key(expr) || !expr.is_volatile())
+    }
+
     /// Returns whether consecutive executions of this statement have the same effect as one of
     /// [`Prepared::with_parameter_sets`], provided that none of them fails.
     pub fn may_be_merged(&self) -> bool {

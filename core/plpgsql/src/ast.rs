@@ -166,6 +166,10 @@ pub struct CachedPlan {
     /// The result of [`CachedPlan::needs_cursor`], once it has been needed.
     pub needs_cursor: Cell<Option<bool>>,
     pub uses: Cell<u32>,
+    /// The number of consecutive failures to batch the group that starts with this statement.
+    pub batch_misses: Cell<u8>,
+    /// The number of executions before the next attempt at that.
+    pub batch_skips: Cell<u8>,
 }
 
 impl CachedPlan {

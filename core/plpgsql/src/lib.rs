@@ -45,5 +45,7 @@ mod value;
 
 pub use ast::Program;
 pub use interpreter::{FunctionCall, Returned};
-pub use sql_runner::{Fetched, OpenCursor, RoutineRunner, TransactionEnd};
+pub use sql_runner::{
+    BatchOutcome, BatchedRows, Fetched, OpenCursor, RoutineRunner, TransactionEnd,
+};
 pub use trace::Trace;

@@ -20,6 +20,12 @@ pub trait RoutineRunner: SqlRunner {
     /// Evaluates a query that [is an expression](Prepared::is_expression).
     fn evaluate(&mut self, query: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Datum>;
 
+    /// Returns whether statements can need round trips, which a batch would save.
+    fn may_batch(&self) -> bool;
+
+    /// Runs some of the first `statements`, each with its parameters, as if one after another.
+    fn execute_batch(&mut self, statements: Vec<(Arc<Prepared>, Vec<Datum>)>) -> BatchOutcome;
+
     /// Returns SQL text that names the domain of the field `at` of `row`, if that has a domain with
     /// constraints.
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String>;
@@ -78,6 +84,21 @@ pub trait RoutineRunner: SqlRunner {
     /// `34000` if it does not exist, or `0A000` if its query has done work for rows that were not
     /// read.
     fn close_cursor(&mut self, name: &str) -> SqlResult<()>;
+}
+
+/// The outcome of [`RoutineRunner::execute_batch`].
+pub enum BatchOutcome {
+    /// The results of the first statements, if any. Only the last can be an error.
+    Ran(Vec<SqlResult<BatchedRows>>),
+    /// The batch has met a lock or an error, and has had no effect.
+    Undone,
+}
+
+/// The result of a statement that has succeeded in a batch.
+pub struct BatchedRows {
+    pub rows: Vec<Vec<Datum>>,
+    /// The number of rows that the statement has returned or changed.
+    pub count: u64,
 }
 
 /// A `COMMIT` or `ROLLBACK` in a procedure.

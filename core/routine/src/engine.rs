@@ -19,7 +19,9 @@ use basalt_plan::Prepared;
 use basalt_plan::definition_reads::DefinitionReads;
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono, Rng, Spawner};
-use basalt_session::{Call, Interrupt, SessionContext, StatementEngine};
+use basalt_session::{
+    BatchResult, BoundStatement, Call, Interrupt, SessionContext, StatementEngine,
+};
 use basalt_types::Datum;
 
 use crate::state::Routines;
@@ -71,6 +73,18 @@ pub trait RoutineEngine: StatementEngine {
 
     /// Returns the replica set of this instance.
     fn own_group(&self) -> GroupId;
+
+    /// Returns whether this instance leads a replica set that has all tables of `database`.
+    fn leads_database(&self, database: DatabaseId) -> bool;
+
+    /// Like [`Engine::execute_batch`](basalt_session::Engine::execute_batch), but returns `None` if
+    /// the statements have run and were undone.
+    fn run_batch<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        statements: &'a [BoundStatement],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>>;
 
     /// Returns whether the replica set of this instance owns `bucket`.
     fn owns(&self, bucket: BucketId) -> bool;

@@ -21,6 +21,7 @@
 //! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
 //! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
+//! | `batches` | groups of statements that go to their replica sets together |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `transaction_ids` | ordered transaction IDs and `pg_current_snapshot()` |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
@@ -40,6 +41,7 @@
 //! subscriptions.
 
 mod aggregate;
+mod batches;
 mod block;
 mod domains;
 mod engine;

@@ -458,6 +458,11 @@ impl RoutineContext<'_> {
         self.context.transaction.clone().ok_or_else(missing)
     }
 
+    /// Returns whether [`RoutineContext::settle`] would succeed without waiting.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.barriers.iter().all(|barrier| barrier.state() == BarrierState::Open)
+    }
+
     fn is_in_doubt(&self) -> bool {
         let is_safe = |state| matches!(state, BarrierState::Pending | BarrierState::Open);
         !self.barriers.iter().all(|barrier| is_safe(barrier.state()))
@@ -592,13 +597,23 @@ impl RoutineContext<'_> {
         let done = transaction.completed_statements();
         let result = self.run_in_transaction(transaction, prepared, params, rows);
         if let Err(error) = &result {
-            transaction.roll_back_to(done);
-            match is_fatal(error) {
-                true => self.doomed = Some(error.clone()),
-                false => self.engine.rollback_to_savepoint(transaction),
-            }
+            self.undo_statement(transaction, done, error);
         }
         result
+    }
+
+    /// Rolls back the statement that has failed with `error` after `done` others of `transaction`.
+    pub(crate) fn undo_statement(
+        &mut self,
+        transaction: &Transaction,
+        done: u64,
+        error: &SqlError,
+    ) {
+        transaction.roll_back_to(done);
+        match is_fatal(error) {
+            true => self.doomed = Some(error.clone()),
+            false => self.engine.rollback_to_savepoint(transaction),
+        }
     }
 
     /// Runs a statement in `transaction`, followed by the statements that implement the rest of it.

@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_exec::{Memory, NullSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
-use basalt_plpgsql::{Fetched, OpenCursor, RoutineRunner, Trace, TransactionEnd};
+use basalt_plpgsql::{BatchOutcome, Fetched, OpenCursor, RoutineRunner, Trace, TransactionEnd};
 use basalt_session::Notice;
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
@@ -60,6 +60,15 @@ impl RoutineRunner for RoutineContext<'_> {
 
     fn evaluate(&mut self, query: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Datum> {
         self.evaluate_expression(query, params)
+    }
+
+    fn may_batch(&self) -> bool {
+        // A routed statement is confined to this replica set.
+        !self.context.is_remote && !self.engine.leads_database(self.context.database)
+    }
+
+    fn execute_batch(&mut self, statements: Vec<(Arc<Prepared>, Vec<Datum>)>) -> BatchOutcome {
+        self.run_batch(statements)
     }
 
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String> {

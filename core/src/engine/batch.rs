@@ -1,4 +1,5 @@
-//! The forwarding of a [batch](basalt_session::batch), with one request per replica set.
+//! The forwarding of a [batch](basalt_session::batch) of a client or of a routine, with one request
+//! per replica set.
 //!
 //! Each execution remains a statement of its own, under the number that it would have had anyway.
 //!
@@ -9,16 +10,20 @@
 //!
 //! The second kind is *speculative*. Its executions commute, because each uses the rows of only one
 //! replica set. They never wait, because they take their locks in another order than the client
-//! chose. Their reads are validated together, and are discarded if the batch is undone.
+//! chose. Their reads are validated together, unless all are within the transaction's
+//! [horizon](basalt_session::horizon), and are discarded if the batch is undone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, format, wire_struct};
 use basalt_exec::{BoundedRows, CommandTag, NullSink, RowSink};
+use basalt_runtime::PeerAddr;
 use basalt_session::batch::{BATCH_EXECUTIONS_MAX, BATCH_RESULT_BYTES_MAX};
 use basalt_session::follower_reads::ReadPreference;
+use basalt_session::horizon::ReadReport;
 use basalt_session::{
     BatchResult, BoundStatement, Call, CommandCompletion, Interrupt, Outcome, SessionContext,
     SessionSequences, Transaction,
@@ -67,10 +72,18 @@ struct ExecutionResult {
     tag: (u8, u64),
     rows: Vec<Vec<Datum>>,
     warnings: Vec<SqlError>,
+    /// The age of the rows that the execution has read, if the leader reports it.
+    report: Option<ReadReport>,
 }
 
 wire_struct!(BatchResponse { results, error, sequences });
-wire_struct!(ExecutionResult { tag, rows, warnings });
+wire_struct!(ExecutionResult {
+    tag,
+    rows,
+    warnings,
+    #[since(4)]
+    report
+});
 
 /// A batch on the instance of its session.
 struct Batch<'a> {
@@ -83,19 +96,19 @@ struct Batch<'a> {
     is_speculative: bool,
 }
 
-/// Implements [`Engine::execute_batch`](basalt_session::Engine::execute_batch).
+/// Implements [`RoutineEngine::run_batch`](basalt_routine::RoutineEngine::run_batch).
 pub async fn execute(
     instance: &InstanceHandle,
     context: &SessionContext,
     statements: &[BoundStatement],
     interrupt: &Interrupt,
-) -> SqlResult<Vec<SqlResult<BatchResult>>> {
-    let Some(transaction) = context.transaction.as_deref() else { return Ok(Vec::new()) };
+) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
+    let Some(transaction) = context.transaction.as_deref() else { return Ok(Some(Vec::new())) };
     let (calls, is_speculative) = (Vec::new(), false);
     let mut batch = Batch { instance, context, transaction, interrupt, calls, is_speculative };
     let shares = batch.divide(statements).await;
     if batch.calls.len() < 2 || shares.keys().all(|group| instance.borrow().serves_group(*group)) {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     commit::wait_for_rollback(instance, transaction.id()).await;
     // One statement that writes ends the use of the snapshot for all of them.
@@ -108,14 +121,14 @@ pub async fn execute(
     transaction.next_attempt();
     transaction.begin_reads();
     match batch.run(shares).await {
-        Ok(Some(results)) => Ok(results),
+        Ok(Some(results)) => Ok(Some(results)),
         ended => {
             basalt_runtime::sometimes!("batch: undone");
             transaction.roll_back_to(completed);
             transaction.restart_statement();
             commit::rollback_to_savepoint(instance, transaction);
             transaction.forget_unused_participants();
-            interrupt.check().and(ended).map(|_| Vec::new())
+            interrupt.check().and(ended)
         }
     }
 }
@@ -131,18 +144,28 @@ impl<'a> Batch<'a> {
         for (position, BoundStatement { prepared, params }) in (0..).zip(statements) {
             charge(self.instance).await;
             let call = Call { prepared, params, context: self.context, interrupt: self.interrupt };
-            let Some(group) = self.instance.borrow().batch_route(&call) else { break };
+            let (effects, own) =
+                (SideEffects::default(), self.instance.borrow().replicas.own_group());
+            let last = self.calls.last().map(|(group, _)| *group);
+            effects.batch_group.set(if shares.contains_key(&own) { Some(own) } else { last });
+            let Some(group) = self.instance.borrow().batch_route(&call, &effects) else { break };
             let Ok(parameters) = forward::encode_parameters(&call) else { break };
             let spreads = self.calls.first().is_some_and(|(first, _)| *first != group);
-            is_repeatable &= !is_volatile(&call);
+            // At READ COMMITTED, a leader would refuse to read concurrently with the others.
+            let must_read_in_order =
+                self.transaction.is_read_committed() && prepared.access.relations.writes.is_empty();
+            is_repeatable &= prepared.is_repeatable() && !must_read_in_order;
             if (spreads || self.is_speculative) && !is_repeatable {
                 break;
             }
             let plans: &mut Vec<_> = plans.entry(group).or_default();
+            // The seed of the dry run keeps hidden keys in the order of their executions.
+            let effects = if prepared.is_repeatable() { effects } else { SideEffects::default() };
             let known = plans.iter().position(|known| Arc::ptr_eq(known, prepared));
+            let known = known.filter(|_| effects.random.seed().is_none());
             if known.is_none() {
                 text_bytes += prepared.text.len();
-                let (call, effects) = (Call { params: &[], ..call }, SideEffects::default());
+                let call = Call { params: &[], ..call };
                 match forward::describe(self.instance, group, &call, &effects) {
                     Ok(statement) if text_bytes <= TEXT_BYTES_MAX => {
                         shares.entry(group).or_default().statements.push(statement);
@@ -219,6 +242,8 @@ impl<'a> Batch<'a> {
         transaction.record_request(group);
         definitions::begin_definition_reads(&instance.borrow().replicas, self.context);
         let outcome = if instance.borrow().serves_group(group) {
+            let own = PeerAddr::new(instance.borrow().env.config.address.as_str());
+            instance.borrow_mut().rpc.received_templates.remember_all(&own, &mut share.statements);
             RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
         } else {
             let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
@@ -237,12 +262,13 @@ impl<'a> Batch<'a> {
         &self,
         group: GroupId,
         call: &Call<'_>,
-        ExecutionResult { tag: (command, count), rows, warnings }: ExecutionResult,
+        ExecutionResult { tag: (command, count), rows, warnings, report }: ExecutionResult,
     ) -> SqlResult<BatchResult> {
         let tag = CommandTag::from_wire(command, count)
             .ok_or_else(|| SqlError::internal("unknown command tag in response"))?;
         let writes = !call.prepared.access.relations.writes.is_empty();
-        self.transaction.advance(group, writes, None);
+        self.instance.borrow_mut().observe_report(group, report);
+        self.transaction.advance(group, writes, report);
         if writes {
             self.transaction.count_written(count as usize, call.bytes());
         }
@@ -266,10 +292,6 @@ impl<'a> Batch<'a> {
     }
 }
 
-fn is_volatile(call: &Call<'_>) -> bool {
-    call.prepared.access.effects.is_volatile || call.prepared.access.effects.uses_sequences
-}
-
 /// Charges one execution to the turn, and yields if that ends its time slice.
 async fn charge(instance: &InstanceHandle) {
     instance.borrow().env.scheduler.rows_this_turn.update(|rows| rows + EXECUTION_ROWS);
@@ -278,9 +300,9 @@ async fn charge(instance: &InstanceHandle) {
 
 impl State {
     /// Returns the replica set to which `call` can be sent in a batch, if there is one.
-    fn batch_route(&self, call: &Call<'_>) -> Option<GroupId> {
-        let (Call { prepared, context, .. }, effects) = (call, SideEffects::default());
-        let statement = statement_of(call, &effects);
+    fn batch_route(&self, call: &Call<'_>, effects: &SideEffects) -> Option<GroupId> {
+        let Call { prepared, context, .. } = call;
+        let statement = statement_of(call, effects);
         // A dry run would not predict the values of a volatile statement.
         let is_at_home = || {
             self.replicas
@@ -296,7 +318,7 @@ impl State {
             && (prepared.access.locking.strongest_lock.is_none() || !self.has_unsent_releases())
             && check_cluster_writable(&self.replicas, prepared, context).is_ok()
             && sequences.all(|id| check_sequence_unchanged(&self.replicas, context, *id).is_ok())
-            && (!is_volatile(call) || is_at_home());
+            && (prepared.is_repeatable() || is_at_home());
         match is_allowed.then(|| self.route(&statement))? {
             Route::One(group) => Some(group),
             Route::Several => None,
@@ -343,6 +365,7 @@ async fn run_share(
     let context = &*statements[0].context;
     let transaction = context.transaction.as_ref().ok_or_else(malformed)?;
     let (mut response, mut observed) = (BatchResponse::default(), None);
+    let sends_reports = instance.borrow().replicas.cluster_format() >= FormatVersion(4);
     let mut bytes_left = BATCH_RESULT_BYTES_MAX / share.shares.max(1) as usize;
     for BatchExecution { position, statement, parameters } in &share.executions {
         charge(instance).await;
@@ -361,6 +384,7 @@ async fn run_share(
         let (call, effects) =
             (Call { prepared, params, context, interrupt }, SideEffects::default());
         effects.is_speculative.set(share.shares > 1);
+        effects.random.start(share.statements[*statement as usize].random_seed);
         let mut rows = BoundedRows::new(bytes_left, SqlError::bucket_not_owned);
         let (result, index) = run_statement(instance, &call, &effects, &mut rows).await?;
         observed = observed.max(index);
@@ -368,7 +392,16 @@ async fn run_share(
             Ok(tag) => {
                 bytes_left -= rows.bytes();
                 let (rows, warnings) = (rows.into_rows(), effects.take_warnings());
-                response.results.push(ExecutionResult { tag: tag.to_wire(), rows, warnings });
+                // An execution that reads no bucket leaves the report of an earlier one.
+                let is_own = transaction.completed_statements() > number
+                    && transaction.last_executor().is_some();
+                let report = transaction.last_report().filter(|_| is_own && sends_reports);
+                response.results.push(ExecutionResult {
+                    tag: tag.to_wire(),
+                    rows,
+                    warnings,
+                    report,
+                });
             }
             Err(error) => {
                 // On its own, a statement can be distributed, planned again or written in parts.

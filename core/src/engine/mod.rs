@@ -542,8 +542,7 @@ impl Engine for InstanceEngine {
     }
 
     fn is_home(&self, context: &SessionContext) -> bool {
-        let state = self.instance.borrow();
-        state.replicas.sole_owner(context.database).is_some_and(|owner| state.serves_group(owner))
+        basalt_routine::RoutineEngine::leads_database(self, context.database)
     }
 
     async fn execute_batch(
@@ -552,7 +551,8 @@ impl Engine for InstanceEngine {
         statements: &[BoundStatement],
         interrupt: &Interrupt,
     ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
-        boxed(|| batch::execute(&self.instance, context, statements, interrupt)).await
+        let results = boxed(|| batch::execute(&self.instance, context, statements, interrupt));
+        results.await.map(Option::unwrap_or_default)
     }
 
     fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {

@@ -19,10 +19,10 @@ use basalt_plan::definition_reads::DefinitionReads;
 use basalt_routine::{BuiltInFunctions, Evaluation, RoutineEngine, Routines, TurnUsage, payload};
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono, Rng, Spawner};
-use basalt_session::{Call, Interrupt, SessionContext};
+use basalt_session::{BatchResult, BoundStatement, Call, Interrupt, SessionContext};
 use basalt_types::Datum;
 
-use super::InstanceEngine;
+use super::{InstanceEngine, batch};
 use crate::errors::{no_leader, starting};
 use crate::fiber::{FIBERS_MAX, yield_turn};
 use crate::message::{RequestKind, ResponseKind};
@@ -83,6 +83,20 @@ impl RoutineEngine for InstanceEngine {
 
     fn own_group(&self) -> GroupId {
         self.instance.borrow().replicas.own_group()
+    }
+
+    fn leads_database(&self, database: DatabaseId) -> bool {
+        let state = self.instance.borrow();
+        state.replicas.sole_owner(database).is_some_and(|owner| state.serves_group(owner))
+    }
+
+    fn run_batch<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        statements: &'a [BoundStatement],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>> {
+        Box::pin(batch::execute(&self.instance, context, statements, interrupt))
     }
 
     fn owns(&self, bucket: BucketId) -> bool {

@@ -274,7 +274,7 @@ impl State {
             participants.map(|(group, _)| group).max_by_key(|at| *at == self.replicas.own_group());
         let recorder = BucketRecorder {
             map: &self.replicas.bucket_map,
-            nearest,
+            nearest: statement.side_effects.batch_group.get().or(nearest),
             access: RefCell::default(),
             missing_sequence: None,
         };

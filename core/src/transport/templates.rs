@@ -168,6 +168,9 @@ impl ReceivedTemplates {
     /// Remembers the template of a `request` from `sender`, or adds it if the request has only the
     /// handle. Returns `false` if that handle is unknown.
     pub fn complete(&mut self, sender: &PeerAddr, request: &mut RequestKind) -> bool {
+        if let RequestKind::Batch { batch, .. } = request {
+            self.remember_all(sender, &mut batch.statements);
+        }
         let Some(statement) = request.statement_mut() else { return true };
         match (statement.handle, &statement.template) {
             (Some(handle), Some(template)) => self.insert(sender, handle, template),
@@ -179,6 +182,20 @@ impl ReceivedTemplates {
             (None, _) => {}
         }
         statement.template.is_some()
+    }
+
+    /// Remembers the templates of the `statements` of a batch from `sender`, which are always
+    /// complete. Those that are already known keep their sessions and plans.
+    pub fn remember_all(&mut self, sender: &PeerAddr, statements: &mut [ForwardedStatement]) {
+        for statement in statements {
+            let (Some(handle), Some(template)) = (statement.handle, &mut statement.template) else {
+                continue;
+            };
+            match self.entries.get(&handle).filter(|known| known.sender == *sender) {
+                Some(known) => *template = known.template.clone(),
+                None => self.insert(sender, handle, template),
+            }
+        }
     }
 
     /// Returns the number of remembered templates.

@@ -18,6 +18,7 @@ fn record(body: &Body) -> bool {
     let name = match kind {
         RequestKind::Statement { .. } | RequestKind::Write { .. } => "execute",
         RequestKind::Call { .. } => "call",
+        RequestKind::Batch { .. } => "batch",
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",

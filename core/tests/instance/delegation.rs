@@ -245,7 +245,8 @@ fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
     for _ in 0..9 {
         sell(second, third);
     }
-    assert!(sell(second, second) > 4.0);
+    // The two statements now share one request, and the commit takes another.
+    assert!(sell(second, second) >= 4.0);
     world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<104>")]);
 }
 

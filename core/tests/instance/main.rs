@@ -95,6 +95,7 @@ mod rejected_ddl;
 mod rejoin;
 mod replication_connections;
 mod rolling_restart;
+mod routine_batches;
 mod routines;
 mod row_handles;
 mod row_locking;

@@ -5,6 +5,7 @@ use basalt_parser::Fetch;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Array, Datum, SqlType};
 
+use super::batches::groupable;
 use super::sql::LoopRows;
 use super::{Flow, Interpreter};
 use crate::ast::{
@@ -86,13 +87,21 @@ impl Interpreter<'_> {
 
     fn statements(&mut self, statements: &[Statement]) -> SqlResult<Flow> {
         let outer = self.trace.location.get();
-        for Statement { line, name, kind } in statements {
+        let mut next_group = 0;
+        for (at, Statement { line, name, kind }) in statements.iter().enumerate() {
             self.trace.location.set(match self.program.options.is_sql {
                 true => Location::SqlStatement(*line),
                 false => Location::Statement(*line, name),
             });
+            if self.may_batch && groupable(kind).is_some() && at >= next_group {
+                next_group = at + self.run_ahead(&statements[at..]);
+            }
             let flow = self.sql_runner.charge().and_then(|()| self.statement(kind));
-            match flow.map_err(|error| self.trace.locate(error))? {
+            let fail = |error| {
+                self.early_results.clear();
+                self.trace.locate(error)
+            };
+            match flow.map_err(fail)? {
                 Flow::Next => {}
                 flow => {
                     self.trace.location.set(outer);

@@ -6,10 +6,12 @@
 //! | `assign` | casts, and assignments to variables and their parts |
 //! | `control` | blocks, exception handlers, branches and loops |
 //! | `sql` | SQL statements, `EXECUTE`, `CALL` and cursors |
+//! | `batches` | groups of SQL statements that run as one batch |
 //! | `results` | `RETURN` in all its forms |
 //! | `errors` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
 
 mod assign;
+mod batches;
 mod control;
 mod errors;
 mod plans;
@@ -17,6 +19,7 @@ mod results;
 mod sql;
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -26,8 +29,8 @@ use basalt_types::collation::Collation;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
-use crate::ast::{LabelId, Program, Slot, TriggerVariable, TypeSpec};
-use crate::sql_runner::RoutineRunner;
+use crate::ast::{CachedPlan, LabelId, Program, Slot, TriggerVariable, TypeSpec};
+use crate::sql_runner::{BatchedRows, RoutineRunner};
 use crate::trace::{Location, Trace};
 use crate::value::{Type, Value};
 
@@ -78,6 +81,10 @@ struct Interpreter<'a> {
     /// The rows of `RETURN NEXT` and `RETURN QUERY`.
     set: Option<(Vec<Datum>, Memory)>,
     row_count: u64,
+    /// Whether batches can pay, as far as is known.
+    may_batch: bool,
+    /// The plans and results of the next statements, which have already run.
+    early_results: VecDeque<(Rc<CachedPlan>, SqlResult<BatchedRows>)>,
     /// The error whose handler is running.
     handled: Option<SqlError>,
     transition_tables: &'a [TransitionTable],
@@ -195,6 +202,8 @@ impl<'a> Interpreter<'a> {
             returned: None,
             set: None,
             row_count: 0,
+            may_batch: !program.options.is_read_only,
+            early_results: VecDeque::new(),
             handled: None,
             transition_tables: &[],
             row_type: None,

@@ -23,6 +23,9 @@ const USES_MAX: u32 = 256;
 /// The number of parameters for which a statement reserves space, so that later ones can reuse it.
 const PARAMS_RESERVED: usize = 8;
 
+/// The names and row types of the transition tables that a statement mentions.
+type TransitionTypes = Vec<(String, CompositeType)>;
+
 /// A statement that is ready to run.
 pub struct Bound {
     pub plan: Rc<CachedPlan>,
@@ -76,6 +79,31 @@ impl Interpreter<'_> {
     /// statement may stop after that many rows.
     #[inline(always)]
     pub(super) fn bind(&mut self, sql: &Sql, rows_needed: Option<u64>) -> SqlResult<Bound> {
+        let (current, mut params) = self.collect(sql);
+        let plan = match current {
+            Ok(plan) => plan,
+            Err(tables) => {
+                let plan = Rc::new(self.plan(sql, tables, rows_needed)?);
+                sql.plan.replace(Some(plan.clone()));
+                plan
+            }
+        };
+        params.truncate(plan.prepared.params.len());
+        Ok(Bound { plan, params })
+    }
+
+    /// Like [`Interpreter::bind`], but returns `None` instead of planning.
+    pub(super) fn bind_if_planned(&mut self, sql: &Sql) -> Option<Bound> {
+        let (current, mut params) = self.collect(sql);
+        let plan = current.ok()?;
+        params.truncate(plan.prepared.params.len());
+        Some(Bound { plan, params })
+    }
+
+    /// Returns the plan of `sql` if that is current, or else the transition tables to plan it with.
+    /// Also returns the values of its references and of those tables.
+    #[inline(always)]
+    fn collect(&mut self, sql: &Sql) -> (Result<Rc<CachedPlan>, TransitionTypes>, Vec<Datum>) {
         let cached = sql.plan.borrow().clone();
         let (mut params, mut is_same) = (std::mem::take(&mut self.spare_params), true);
         if params.capacity() < sql.references.len() {
@@ -107,16 +135,11 @@ impl Interpreter<'_> {
                     && plan.user == self.sql_runner.user()
                     && self.sql_runner.is_current(&plan.prepared) =>
             {
-                plan
+                Ok(plan)
             }
-            _ => {
-                let plan = Rc::new(self.plan(sql, tables, rows_needed)?);
-                sql.plan.replace(Some(plan.clone()));
-                plan
-            }
+            _ => Err(tables),
         };
-        params.truncate(plan.prepared.params.len());
-        Ok(Bound { plan, params })
+        (plan, params)
     }
 
     /// Keeps the allocation of a finished statement's `params` for the next statement.
@@ -178,7 +201,19 @@ impl Interpreter<'_> {
     ) -> CachedPlan {
         let (user, is_expression) = (self.sql_runner.user(), prepared.is_expression());
         let (row_type, needs_cursor, uses) = (Cell::new(None), Cell::new(None), Cell::new(0));
-        CachedPlan { prepared, user, types, tables, is_expression, row_type, needs_cursor, uses }
+        let (batch_misses, batch_skips) = (Cell::new(0), Cell::new(0));
+        CachedPlan {
+            prepared,
+            user,
+            types,
+            tables,
+            is_expression,
+            row_type,
+            needs_cursor,
+            uses,
+            batch_misses,
+            batch_skips,
+        }
     }
 
     /// Plans `text` with one parameter for each of the variables `named`, followed by two for each

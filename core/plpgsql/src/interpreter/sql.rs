@@ -11,6 +11,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType};
 
 use super::Interpreter;
+use super::batches::replay;
 use super::plans::{Bound, FirstRow};
 use crate::ast::{
     CachedPlan, Count, CursorSource, Direction, DirectionKind, IntoClause, Query, Slot, Sql, Target,
@@ -43,6 +44,10 @@ impl Interpreter<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<Executed> {
         self.quoting(sql.kind, &sql.source, |this| {
+            if let Some((plan, result)) = this.early_results.pop_front() {
+                let count = replay(result, rows)?;
+                return Ok(Executed { plan: Some(plan), count, using: Vec::new() });
+            }
             let bound = this.bind(sql, rows_needed)?;
             let count = this.execute(&bound, rows)?;
             this.recycle(bound.params);

@@ -53,6 +53,8 @@ pub struct SideEffects {
     /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be
     /// undone.
     pub is_speculative: Cell<bool>,
+    /// A replica set that the statement's batch already uses, for a row that may go anywhere.
+    pub batch_group: Cell<Option<basalt_base::GroupId>>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.
     pub sequence_values: RefCell<SortedMap<TableId, Vec<i64>>>,

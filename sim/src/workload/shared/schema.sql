@@ -201,6 +201,27 @@ create function transfer(payer int, payee int, amount int) returns int language 
     [[update account set v = v + amount where id = payee;;execute
         'update account set v = v + $1 where id = $2' using amount, payee]];
     return rest; end $$;
+-- The statements of the next four functions can run as a batch.
+create function pay(payer int, payee int, amount int) returns int language plpgsql as $$
+    declare rest int; begin
+    update account set v = v - amount where id = payer returning v into rest;
+    update account set v = v + amount where id = payee;
+    insert into log values ('account', payer, 0, 1); return rest; end $$;
+create function quote(payer int, payee int, k int) returns text language plpgsql as $$
+    declare own int; other int; price int; begin
+    select v into own from account where id = payer;
+    update account set v = v - 1 where id = payer;
+    update account set v = v + 1 where id = payee;
+    select v into other from account where id = payee;
+    select v into [[;;strict]] price from item where id = k;
+    return concat_ws(' ', own, other, price, found);
+    exception when no_data_found then return concat_ws(' ', own, other); end $$;
+create function shift(a int, b int, k int) returns int language plpgsql as $$ declare seen int;
+    begin update place set n = n - 1 where id = a; update place set n = n + 1 where id = b;
+    select n into seen from place where id = k; return seen; end $$;
+create function compare(a int, b int) returns text language plpgsql as $$ declare x int; y int;
+    begin select n into x from place where id = a; select n into y from place where id = b;
+    return concat_ws(' ', x, y); end $$;
 create procedure retry(payer int, payee int) language plpgsql set search_path = shared
     <<[[set basalt.route_by = 'marker(payer)';;]]~~>> as $$ begin
     <<update account set v = v - 1 where id = payer; delete from item where id = payee;~~>>

@@ -290,6 +290,18 @@ select source, sum(delta), sum(n) from log where id = $a group by source
 --: routines account=$a account=$b
 [[select transfer($a, $b, $n);;do 'begin perform transfer($a, $b, $n); end']]
 
+--: routines any-level account=$a account=$b
+select pay($a, $b, $n)
+
+--: routines account=$a account=$b
+select quote($a, $b, $i)
+
+--: routines frequent place=$a place=$b
+select shift($a, $b, $f)
+
+--: routines frequent
+select compare($a, $b)
+
 --: routines account=$a account=$b item=$b
 call retry($a, $b)
 

@@ -1,0 +1,124 @@
+//! Groups of consecutive SQL statements that run as one batch, to save round trips.
+//!
+//! ```text
+//!   UPDATE account SET … WHERE id = a;            ┐
+//!   SELECT balance INTO x FROM account WHERE …;   │ one batch
+//!   UPDATE branch SET … WHERE id = b;             ┘
+//!   INSERT INTO history VALUES (a, x);              depends on x
+//! ```
+//! The first statement of a group runs the others ahead of time. Each then takes its turn as usual,
+//! except that its result is already there, so `FOUND`, `ROW_COUNT`, assignments and error contexts
+//! need no rules of their own. A group contains no savepoint, so an error in any turn also undoes the
+//! statements that have run ahead.
+//!
+//! Only current plans join a group, because planning can fail, and must do so in its turn.
+
+use basalt_base::SqlResult;
+use basalt_exec::RowSink;
+use basalt_types::SqlType;
+
+use super::Interpreter;
+use super::plans::{Bound, volatile_command};
+use crate::ast::{IntoClause, Query, Slot, Sql, Statement, StatementKind, Target};
+use crate::sql_runner::{BatchOutcome, BatchedRows};
+
+/// The maximum number of statements in a group.
+const GROUP_STATEMENTS_MAX: usize = 32;
+/// The limit on the consecutive failures to batch a group that count. Each doubles the number of
+/// executions for which the group is left alone.
+const MISSES_MAX: u8 = 6;
+
+/// Returns the SQL and the `INTO` clause of `kind`, if it is a statement that can join a group.
+#[inline(always)]
+pub fn groupable(kind: &StatementKind) -> Option<(&Sql, Option<&IntoClause>)> {
+    match kind {
+        StatementKind::Perform(sql) => Some((sql, None)),
+        StatementKind::Run { query: Query::Static(sql), into } => Some((sql, into.as_ref())),
+        _ => None,
+    }
+}
+
+/// Sends the rows of a statement that has run ahead to `sink`, and returns its row count.
+pub fn replay(result: SqlResult<BatchedRows>, sink: &mut dyn RowSink) -> SqlResult<u64> {
+    let BatchedRows { rows, count } = result?;
+    rows.iter().try_for_each(|row| sink.row(row)).map(|()| count)
+}
+
+impl Interpreter<'_> {
+    /// Runs the group at the start of `statements` as a batch, if that pays. Returns the number of
+    /// statements that must not start another group.
+    #[inline(never)]
+    pub(super) fn run_ahead(&mut self, statements: &[Statement]) -> usize {
+        assert!(self.early_results.is_empty(), "a group starts within another");
+        let [first, second, ..] = statements else { return 0 };
+        let (Some((sql, _)), Some(_)) = (groupable(&first.kind), groupable(&second.kind)) else {
+            return 0;
+        };
+        self.may_batch = self.sql_runner.may_batch();
+        let Some(head) = sql.plan.borrow().clone().filter(|_| self.may_batch) else { return 0 };
+        if head.batch_skips.replace(head.batch_skips.get().saturating_sub(1)) > 0 {
+            return 0;
+        }
+        let group = self.bind_group(statements);
+        let (plans, calls): (Vec<_>, Vec<_>) = (group.into_iter())
+            .map(|bound| (bound.plan.clone(), (bound.plan.prepared.clone(), bound.params)))
+            .unzip();
+        let covered = match self.sql_runner.execute_batch(calls) {
+            BatchOutcome::Ran(results) => {
+                self.early_results.extend(plans.into_iter().zip(results));
+                self.early_results.len()
+            }
+            // The rest of the group would probably meet the same lock or error.
+            BatchOutcome::Undone => plans.len(),
+        };
+        let misses = head.batch_misses.get();
+        if self.early_results.len() > 1 {
+            head.batch_misses.set(0);
+        } else {
+            head.batch_skips.set((1 << misses) - 1);
+            head.batch_misses.set((misses + 1).min(MISSES_MAX));
+        }
+        covered
+    }
+
+    /// Binds the first of `statements` for as long as they do not depend on each other's results.
+    fn bind_group(&mut self, statements: &[Statement]) -> Vec<Bound> {
+        let (mut group, mut assigned) = (Vec::new(), Vec::<Slot>::new());
+        let mut may_have_failed = false;
+        for statement in statements.iter().take(GROUP_STATEMENTS_MAX) {
+            let Some((sql, into)) = groupable(&statement.kind) else { break };
+            if sql.references.iter().any(|reference| assigned.contains(&reference.slot)) {
+                break;
+            }
+            let Some(bound) = self.bind_if_planned(sql) else { break };
+            // A statement that is never reached must not wait for a lock.
+            if may_have_failed && volatile_command(&bound.plan.prepared).is_some() {
+                break;
+            }
+            group.push(bound);
+            let targets = into.map_or(&[][..], |into| &into.targets);
+            if !targets.iter().all(|target| self.is_plain(target)) {
+                break;
+            }
+            may_have_failed |= into.is_some_and(|into| into.is_strict)
+                || targets.iter().any(|target| self.program.variables[target.slot].is_not_null);
+            assigned.extend(targets.iter().map(|target| target.slot).chain([self.program.found]));
+        }
+        group
+    }
+
+    /// Returns whether an assignment to `target` evaluates no subscript or domain constraint, which
+    /// could see the writes of later statements.
+    fn is_plain(&self, Target { slot, path }: &Target) -> bool {
+        let ty = &self.types[*slot];
+        let has_plain_fields = || match ty.ty {
+            SqlType::Composite(row) => row.try_shape().is_ok_and(|shape| {
+                shape.fields.iter().enumerate().all(|(at, field)| {
+                    !field.ty.is_row() && self.sql_runner.field_domain(row, at).is_none()
+                })
+            }),
+            _ => true,
+        };
+        path.is_empty() && ty.domain.is_none() && has_plain_fields()
+    }
+}
