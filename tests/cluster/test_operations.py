@@ -17,7 +17,9 @@ import psycopg
 import pytest
 
 from tests.harness.cluster import PASSWORD, USER, Cluster, free_ports
+from tests.harness.packet_filter import PacketFilter
 from tests.harness.paths import server_binary
+from tests.harness.process import run
 
 
 def value(db, query):
@@ -38,24 +40,69 @@ def two_cores():
     return cores
 
 
-def test_superuser_connects_when_other_roles_have_used_up_their_connections():
-    cluster = Cluster(1)
-    node = cluster.nodes[0]
+TABLES = ["home_memtx", "home_vinyl", "sharded_memtx", "sharded_vinyl"]
+
+
+def create_table(node, name):
+    """Creates one of `TABLES` with 100 rows. With `USING`, it would not be in the home."""
+    placement, engine = name.split("_")
+    node.admin(
+        f"ALTER SYSTEM SET default_placement = {placement};\n"
+        f"CREATE TABLE {name} (id int PRIMARY KEY);\n"
+        f"ALTER TABLE {name} SET ACCESS METHOD {engine};\n"
+        f"INSERT INTO {name} SELECT generate_series(1, 100);\n"
+        f"ALTER TABLE {name} OWNER TO {USER};\n"
+    )
+    distribution = node.value(f"SELECT distribution::text FROM _pico_table WHERE name = '{name}'")
+    assert ("Home" in distribution) == (placement == "home")
+
+
+def create_tables(node):
+    """Creates all `TABLES`, and writes the rows of the cold ones to their files."""
+    for name in TABLES:
+        create_table(node, name)
+    node.admin("CHECKPOINT;\n")
+
+
+def extend_tables(db, rows):
+    """Adds 100 rows to each of `TABLES`, which must have `rows` of them."""
+    for name in TABLES:
+        db.execute(f"INSERT INTO {name} SELECT id + {rows} FROM {name} WHERE id <= 100")
+        assert value(db, f"SELECT count(*) FROM {name}") == rows + 100, name
+
+
+@pytest.mark.parametrize("count, factor, at", [(1, 1, 0), (3, 3, 0), (3, 3, 2), (2, 1, 1)])
+def test_superuser_connects_when_other_roles_have_used_up_their_connections(count, factor, at):
+    cluster = Cluster(count, factor=factor)
+    node = cluster.nodes[at]
     node.open_files = 128
     with cluster, contextlib.ExitStack() as sessions:
+        cluster.wait_balanced()
+        create_tables(node)
         node.admin(f"ALTER ROLE admin PASSWORD '{PASSWORD}';\n")
         with pytest.raises(psycopg.OperationalError) as refusal:
             for _ in range(node.open_files):
                 sessions.enter_context(psycopg.connect(node.url()))
-        with psycopg.connect(node.url(), user="admin") as db:
+        with psycopg.connect(node.url(), user="admin", autocommit=True) as db:
             assert int(value(db, "SHOW max_connections")) < node.open_files
+            extend_tables(db, 100)
+            db.execute("CHECKPOINT")
         assert "reserved for superuser" in str(refusal.value)
 
 
-def test_first_ports_of_a_process_outlive_its_first_instance():
-    cluster = Cluster(1)
+def processes_with_two_instances(count):
+    """Returns a cluster of two replica sets in `count` processes without failure domains."""
+    cluster = Cluster(count, factor=count)
+    for node in cluster.nodes:
+        node.use_cores(two_cores())
+        node.domain, node.peer = None, cluster.nodes[0].peer
+    return cluster
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_first_ports_of_a_process_outlive_its_first_instance(count):
+    cluster = processes_with_two_instances(count)
     node = cluster.nodes[0]
-    node.use_cores(two_cores())
 
     def serves():
         try:
@@ -67,12 +114,17 @@ def test_first_ports_of_a_process_outlive_its_first_instance():
 
     with cluster:
         cluster.wait_balanced()
+        create_tables(node)
         cluster.command("expel", "--replicaset", "default_1")
         wait_until(lambda: "an instance was expelled" in node.log.read_text())
         wait_until(serves, 10)
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            extend_tables(db, 100)
         node.stop()
         node.start()
         wait_until(serves, 20)
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            extend_tables(db, 200)
         assert "default_2_1" in cluster.command("status")
 
 
@@ -150,6 +202,7 @@ def test_restart_with_a_log_above_the_limit_stays_within_it_and_loses_nothing(co
         node.flags = ["--memory=64M"]
         node.start()
         wait_until(lambda: "replication is paused" in node.log.read_text(), 30)
+        wait_until(lambda: metric(node, "memory_tracked_bytes") > 54 << 20)
         print(f"allocated: {metric(node, 'memory_allocated_bytes') / (64 << 20):.2f} of the limit")
         print(f"peak: {resident_peak(node) / (64 << 20):.2f} of the limit")
         assert metric(node, "memory_tracked_bytes") <= 64 << 20
@@ -195,16 +248,69 @@ def test_instances_of_one_process_join_different_replica_sets():
         assert node.value("SELECT count(DISTINCT replicaset_name) FROM _pico_instance") == "2"
 
 
-def test_writes_survive_the_loss_of_one_of_three_processes_with_two_instances():
-    cluster = Cluster(3, factor=3)
-    for node in cluster.nodes:
-        node.use_cores(two_cores())
-        node.domain, node.peer = None, cluster.nodes[0].peer
-    with cluster:
+@pytest.mark.parametrize("lost", [0, 2])
+def test_writes_survive_the_loss_of_one_of_three_processes_with_two_instances(lost):
+    with processes_with_two_instances(3) as cluster:
         cluster.wait_balanced()
-        cluster.live().admin("CREATE TABLE t (id int PRIMARY KEY) DISTRIBUTED BY (id);\n")
-        cluster.nodes[0].kill()
-        cluster.live().admin("INSERT INTO t SELECT generate_series(1, 100);\n")
+        create_tables(cluster.live())
+        cluster.nodes[lost].kill()
+        with psycopg.connect(cluster.live().url(), autocommit=True) as db:
+            extend_tables(db, 100)
+
+
+@pytest.mark.parametrize("placement", ["home", "sharded"])
+def test_replica_set_is_not_expelled_if_the_others_lack_room(placement):
+    cluster = Cluster(2, factor=1, placement=placement)
+    cluster.nodes[1].flags = ["--memory=64M"]
+    with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
+        cluster.wait_balanced()
+        load_megabytes(db, 60)
+        # The refusal relies on the status reports, which are periodic.
+        wait_until(lambda: re.search(r"default_1_1 .* [3-9] %", cluster.command("status")))
+        with pytest.raises(RuntimeError, match="room"):
+            cluster.command("expel", "--replicaset", "default_1")
+        cluster.command("expel", "--replicaset", "default_1", "--force")
+        cluster.command("set-weight", "default_1", "1")
+        wait_until(lambda: " ready " in re.search(r"\ndefault_1 .*", cluster.command("status"))[0])
+
+
+@pytest.mark.parametrize("expelled", [1, 2])
+def test_voter_that_a_quorum_needs_is_not_expelled(expelled):
+    with Cluster(3) as cluster:
+        node = cluster.nodes[0]
+        uuid = node.value(f"SELECT uuid FROM _pico_instance WHERE raft_id = {expelled}")
+        cluster.nodes[2].kill()
+        cluster.wait_online(2)
+        with pytest.raises(RuntimeError, match="quorum"):
+            cluster.command("expel", "--force", uuid)
+
+
+@pytest.mark.parametrize("factor, at", [(3, 2), (3, 0), (1, 2)])
+def test_instance_that_cannot_send_is_not_ready(factor, at):
+    cluster = Cluster(3, factor=factor)
+    node = cluster.nodes[at]
+    with PacketFilter(cluster) as packets, cluster:
+        packets.drop_connections_from(node)
+        wait_until(lambda: not node.health()["ready"], 20)
+        packets.drop_connections_from(None)
+        node.wait_ready()
+
+
+@pytest.mark.parametrize("table, at", [("home_memtx", 0), ("home_vinyl", 1)])
+def test_home_needs_no_replica_set_without_its_rows(table, at):
+    with Cluster(3, factor=1) as cluster:
+        cluster.wait_balanced()
+        node = cluster.nodes[at]
+        create_table(node, table)
+        cluster.nodes[2].kill()
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            db.execute("SET statement_timeout = '8s'")
+            db.execute(f"CREATE TEMPORARY TABLE copied AS SELECT * FROM {table}")
+            db.execute("DROP TABLE copied")
+            db.execute(f"ALTER TABLE {table} ADD n int DEFAULT 7")
+            db.execute(f"CREATE INDEX ON {table} (n)")
+            assert "\n100\t7\n" in run("pg_dump", node.url(), timeout=30)
+            db.execute(f"TRUNCATE {table}")
 
 
 def test_open_transaction_can_use_every_instance_of_a_stopping_process():
