@@ -539,6 +539,8 @@ impl State {
         // Other transactions share the value only if the draft uses the committed storage.
         let mut catalogs = self.replicas.ring.iter().map(|ring| &ring.state.catalog);
         if catalogs.any(|catalog| catalog.by_id(storage).is_some()) {
+            let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+            shard.check_writes(std::slice::from_ref(&write), id)?;
             return self.commit(&[write], &Default::default(), None).map(|_| values);
         }
         let now = self.env.now;

@@ -97,10 +97,7 @@ impl Replicas {
 
     /// Returns whether this replica set owns the buckets of all `writes`.
     pub fn owns_all_of(&self, writes: &[RowWrite]) -> bool {
-        let ledger = self.shard.as_ref().map(|shard| &shard.ledger);
-        ledger.is_some_and(|ledger| {
-            ledger.owns_all() || writes.iter().all(|write| ledger.owns(write.bucket))
-        })
+        self.shard.as_ref().is_some_and(|shard| shard.ledger.owns_rows(writes))
     }
 
     /// Returns whether this replica set owns `bucket`.

@@ -51,7 +51,9 @@ impl OutcomeQueues {
     /// Starts to count the acknowledgments of a commit that is sent to `missing` participants.
     pub fn expect(&mut self, transaction: TransactionId, missing: usize, keepers: Vec<GroupId>) {
         assert!(missing > 0, "the commit of {transaction:?} is sent to no participant");
-        self.commits.insert(transaction, PendingCommit { missing, keepers });
+        let earlier = self.commits.insert(transaction, PendingCommit { missing, keepers });
+        // One participant could then be counted twice, and the commit be forgotten without another.
+        assert!(earlier.is_none(), "the commit of {transaction:?} is announced twice");
     }
 
     /// Counts one acknowledgment. Returns the keepers of the commit if that was the last one.

@@ -13,6 +13,21 @@
 //! State that is valid for one leader term lives in [`leader`](crate::replicas::leader) and is
 //! dropped when the term ends. [`basalt_shard::transactions`] implements concurrency control within
 //! one replica set, and `docs/sql/transactions.md` describes the guarantees.
+//!
+//! # Invariants
+//!
+//! Each rule is established in one place, and asserted where another relies on it. A violation stops
+//! the instance before it logs anything. Requests of other instances get errors instead.
+//!
+//! | invariant | established by | asserted |
+//! |---|---|---|
+//! | Rows are logged only in buckets that the replica set serves. | validation, and the routing of statements | when a commit or an intent is logged |
+//! | A prepared transaction is the only writer of its rows, and their buckets stay. | write admission, and the drain of a handover | when a commit is logged, when buckets are frozen, and when the transaction ends |
+//! | Nothing prepares in a locked table, or on a primary that a global snapshot has frozen. | the wait before a prepare | when the prepare is logged |
+//! | A large commit holds its tables, in one term, from its validation to its decision. | its table lock | with each of its entries |
+//! | Every participant has its writes before it votes, and only the primary decides. | the coordinator | after the votes, and when the decision is logged |
+//! | A decision's stamp follows the clocks of all participants. | the primary's clock | when the decision is logged |
+//! | A commit is announced once, and its record stays until all participants have it. | the count of acknowledgments | when it is announced, logged and forgotten |
 
 pub mod commit;
 pub mod history;

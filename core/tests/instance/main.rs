@@ -58,6 +58,7 @@ mod homes;
 mod horizon;
 mod hot_rows;
 mod idle_turns;
+mod invariants;
 mod isolation;
 mod isolation_under_load;
 mod job_queue;

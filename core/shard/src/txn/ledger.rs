@@ -430,6 +430,12 @@ impl Ledger {
         logged.unwrap_or_else(|| self.is_initial_owner(bucket)) && !self.frozen.contains(&bucket)
     }
 
+    /// Returns whether this replica set serves the buckets of all `writes`.
+    #[inline]
+    pub fn owns_rows(&self, writes: &[RowWrite]) -> bool {
+        self.owns_all() || writes.iter().all(|write| self.owns(write.bucket))
+    }
+
     /// Returns whether this replica set has served `bucket` ever since [`Ledger::changes`] returned
     /// `changes`.
     #[inline(always)]

@@ -139,7 +139,7 @@ impl CommitDecisions {
             && let Some((_, id)) = self.retained.front().filter(is_due).copied()
         {
             self.retained.pop_front();
-            self.delivered.remove(&id);
+            assert!(self.delivered.remove(&id), "the commit of {id:?} is forgotten undelivered");
             forgotten.push(id);
         }
         forgotten

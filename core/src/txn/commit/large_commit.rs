@@ -380,6 +380,7 @@ impl<'a> LargeCommit<'a> {
         let state = &mut *self.instance.borrow_mut();
         self.assert_holds_locks(&state.replicas);
         let shard = state.replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+        assert!(shard.ledger.owns_rows(&entry.writes), "a bucket has left during a large commit");
         let index = shard.write_intents(state.env.now, &entry.writes, &entry.history);
         let index = index.map_err(|_| LargeCommitError::LeadershipLost)?;
         self.in_flight.push_back(shard.wait_committed(&state.env.spawner, index));

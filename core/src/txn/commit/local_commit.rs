@@ -45,6 +45,9 @@ impl State {
     ///
     /// # Errors
     /// `53200` if there is not enough memory, or `40001` if leadership was lost.
+    ///
+    /// # Panics
+    /// If a row is in a bucket that is not served, or belongs to a prepared transaction.
     pub fn commit(
         &mut self,
         writes: &[RowWrite],
@@ -55,6 +58,9 @@ impl State {
         self.admit(Store::memory_for(writes))?;
         self.disk_space.check(&self.env, &self.replicas, writes)?;
         let Some(shard) = &mut self.replicas.shard else { return Err(starting()) };
+        assert!(shard.ledger.owns_rows(writes), "a commit writes to a bucket that is not served");
+        let prepared = shard.ledger.conflicting_writer(writes, None);
+        assert!(prepared.is_none(), "a commit overwrites a row of the prepared {prepared:?}");
         let writes = match writes {
             [some @ .., _] if !some.is_empty() && basalt_runtime::canary!(LoseLastRow) => some,
             total => total,

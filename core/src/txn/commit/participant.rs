@@ -12,7 +12,8 @@ use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::feed::LoggedWrites;
 use basalt_shard::transactions::{ReadValidity, rows_moved, transaction_lost, with_conflict_of};
-use basalt_shard::txn::ledger::TwoPhaseRecord;
+use basalt_shard::txn::Ledger;
+use basalt_shard::txn::ledger::{PreparedTransaction, TwoPhaseRecord};
 use basalt_storage::Store;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
@@ -329,6 +330,10 @@ impl State {
             // A replica set without buckets may be about to be removed.
             return Err(transaction_lost());
         }
+        assert!(!self.admission().is_commit_locked_out(id), "{id:?} prepares in a locked table");
+        // The freeze has listed the transactions that it waits for, and would miss this one.
+        let is_frozen = primary == self.replicas.own_group() && self.admission().has_freeze();
+        assert!(!is_frozen, "{id:?} prepares on its primary during a global snapshot");
         let LoggedWrites { writes, history } =
             validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
         self.admit(Store::memory_for(&writes))?;
@@ -366,7 +371,12 @@ impl State {
         let Some(TwoPhaseRecord::Prepared(prepared)) = shard.ledger.transaction(id) else {
             panic!("transaction {id:?} ends without being prepared");
         };
+        assert_holds_rows(&shard.ledger, id, prepared);
         let is_primary = prepared.primary == shard.group.id();
+        let voted_clock = match &outcome {
+            PreparedOutcome::Decide { clock, .. } => Some(*clock),
+            PreparedOutcome::Abort | PreparedOutcome::Commit { .. } => None,
+        };
         let (late, keeps_decision) = match &outcome {
             PreparedOutcome::Abort => (None, false),
             PreparedOutcome::Decide { .. } => {
@@ -384,6 +394,9 @@ impl State {
         // Without a record the transaction is presumed to have aborted, so a commit must keep one
         // for as long as another participant may ask.
         let record = shard.ledger.transaction(id);
+        if let (Some(TwoPhaseRecord::Committed { stamp, .. }), Some(clock)) = (record, voted_clock) {
+            assert!(*stamp > clock, "the stamp of {id:?} does not follow its participants' clocks");
+        }
         let is_committed = record.map(|record| matches!(record, TwoPhaseRecord::Committed { .. }));
         assert_eq!(
             is_committed,
@@ -454,6 +467,17 @@ impl State {
                 Ok(self.replicas.last_uncommitted_index())
             }
         }
+    }
+}
+
+/// Asserts that the rows of the `prepared` transaction `id` have stayed in this replica set, and
+/// that no other transaction has prepared a write to them.
+fn assert_holds_rows(ledger: &Ledger, id: TransactionId, prepared: &PreparedTransaction) {
+    assert!(ledger.owns_rows(&prepared.writes), "a bucket has left while {id:?} was prepared");
+    // Prepared intents count as a write to every row of their tables.
+    if !ledger.has_prepared_intents() {
+        let other = ledger.conflicting_writer(&prepared.writes, Some(id));
+        assert!(other.is_none(), "{id:?} and {other:?} have prepared the same row");
     }
 }
 

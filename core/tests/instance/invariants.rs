@@ -1,0 +1,78 @@
+//! Tests that the assertions of transactions, replication and rebalancing stop a planted mistake.
+
+use basalt_base::{BucketId, TransactionId};
+use basalt_core::internals::state::InstanceHandle;
+use basalt_types::RowWrite;
+
+use super::*;
+
+const BUCKET: BucketId = BucketId(1);
+
+/// Runs `mistake` as a task of a single instance that has one table.
+fn plant(mistake: impl AsyncFnOnce(&InstanceHandle) + 'static) {
+    let mut world = world::replica_sets(1);
+    let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
+    let spawner = instance.borrow().env.spawner.clone();
+    spawner.spawn(async move { mistake(&instance).await });
+    world.run(Duration::from_millis(100));
+}
+
+fn deletion(state: &State) -> RowWrite {
+    let table = state.replicas.shard.as_ref().unwrap().store.tables().next().unwrap().id;
+    RowWrite { table, bucket: BUCKET, key: Bytes::new(), row: None }
+}
+
+/// Prepares [`deletion`] without validation, in the transaction with this `number`.
+fn prepare(state: &mut State, number: u64) -> TransactionId {
+    let (id, write) = (TransactionId { instance: InstanceId(9), number }, deletion(state));
+    let (now, shard) = (state.env.now, state.replicas.shard.as_mut().unwrap());
+    shard.prepare(now, id, GroupId(1), None, vec![write], Default::default()).unwrap();
+    id
+}
+
+fn freeze(state: &mut State) {
+    state.replicas.shard.as_mut().unwrap().ledger.freeze(&[BUCKET].into());
+}
+
+#[test]
+#[should_panic(expected = "writes to a bucket that is not served")]
+fn commit_to_a_frozen_bucket() {
+    plant(async |instance| {
+        let state = &mut *instance.borrow_mut();
+        freeze(state);
+        let write = deletion(state);
+        state.commit(&[write], &Default::default(), None).unwrap();
+    });
+}
+
+#[test]
+#[should_panic(expected = "overwrites a row of the prepared")]
+fn commit_over_a_prepared_row() {
+    plant(async |instance| {
+        let state = &mut *instance.borrow_mut();
+        prepare(state, 1);
+        let write = deletion(state);
+        state.commit(&[write], &Default::default(), None).unwrap();
+    });
+}
+
+#[test]
+#[should_panic(expected = "have prepared the same row")]
+fn two_prepares_of_one_row() {
+    plant(async |instance| {
+        let state = &mut *instance.borrow_mut();
+        let [first, _] = [1, 2].map(|number| prepare(state, number));
+        state.apply_outcome(first, None, false).unwrap();
+    });
+}
+
+#[test]
+#[should_panic(expected = "a bucket has left while")]
+fn freeze_of_a_prepared_row() {
+    plant(async |instance| {
+        let state = &mut *instance.borrow_mut();
+        let id = prepare(state, 1);
+        freeze(state);
+        state.apply_outcome(id, None, false).unwrap();
+    });
+}
