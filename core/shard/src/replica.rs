@@ -637,6 +637,11 @@ impl ShardReplica {
         Ok(index)
     }
 
+    /// Returns whether an entry that gives up the frozen buckets is logged but not yet applied.
+    pub fn is_releasing_buckets(&self) -> bool {
+        self.last_release > self.applied
+    }
+
     /// Returns a prepared transaction whose writes may invalidate one of the read sets in `reads`,
     /// each paired with its snapshot timestamp. `reader` is the transaction that made the reads, if
     /// any, and is never returned.

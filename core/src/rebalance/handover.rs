@@ -52,6 +52,13 @@ pub async fn apply_bucket_change(
         let now = state.env.now;
         let shard = state.replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term));
         let shard = shard.filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)?;
+        let released: &[BucketId] = match &change {
+            BucketChange::Given { buckets, .. } => buckets,
+            BucketChange::DropCopy => &[BucketId::GLOBAL],
+            _ => &[],
+        };
+        let is_frozen = released.is_empty() || shard.ledger.frozen().iter().eq(released);
+        assert!(is_frozen, "buckets are given up without being frozen");
         let index = shard.change_buckets(now, change).map_err(|_| transaction_lost())?;
         (index, shard.wait_committed(&state.env.spawner, index))
     };

@@ -185,6 +185,8 @@ async fn send_buckets(instance: &InstanceHandle, term: Term, to: GroupId) -> Sql
     let mut done = released.await;
     if done.is_ok() {
         basalt_runtime::sometimes!("buckets: migrated to another replica set");
+        let is_served = handover.buckets.iter().any(|at| instance.borrow().replicas.owns(*at));
+        assert!(!is_served, "a bucket would have two owners");
         let count = handover.buckets.len() as u64;
         instance.borrow_mut().env.collector.metrics.migrations.buckets_sent += count;
         let seen = instance.borrow().replicas.seen_ring_index();
@@ -444,6 +446,7 @@ fn abandon_migration(env: &mut Env, replicas: &mut Replicas, term: Term) {
     basalt_runtime::sometimes!("buckets: migration abandoned");
     env.collector.metrics.migrations.abandoned += 1;
     if let Some(shard) = replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term)) {
+        assert!(!shard.is_releasing_buckets(), "buckets are thawed after they were given up");
         shard.ledger.thaw();
     }
 }
@@ -531,8 +534,14 @@ impl State {
         let overdue = std::mem::replace(&mut outbound.drain, drain).overdue_count() as u64;
         outbound.throttle = Throttle::default();
         outbound.progress.phase = MigrationPhase::HandingOver;
-        let buckets = outbound.buckets.clone();
-        self.replicas.shard.as_mut().ok_or_else(transaction_lost)?.ledger.freeze(&buckets);
+        let (buckets, to) = (outbound.buckets.clone(), outbound.progress.destination);
+        let registered = &self.replicas.migration_in(term)?.registered;
+        assert!(to.is_none_or(|to| registered.contains(&to)), "{to:?} could still be expelled");
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+        let is_written = (shard.ledger.prepared().flat_map(|(_, prepared)| &prepared.writes))
+            .any(|write| buckets.contains(&write.bucket));
+        assert!(!is_written && !shard.store.has_intents(), "a logged transaction can change frozen rows");
+        shard.ledger.freeze(&buckets);
         if overdue > 0 {
             basalt_runtime::sometimes!("buckets: handed over despite open transactions");
             tracing::warn!(

@@ -70,6 +70,7 @@ impl<'a> RowStream<'a> {
         let outbound = state.replicas.outbound_in(term)?;
         let (attempt, buckets) = (outbound.attempt, outbound.buckets.clone());
         let shard = state.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+        assert!(buckets.iter().all(|at| shard.ledger.owns(*at)), "a copied bucket is not served");
         let epoch = |bucket: &BucketId| Some((*bucket, shard.ledger.ownership(*bucket)?.epoch + 1));
         let epochs = buckets.iter().filter_map(epoch).collect();
         Ok(RowStream {
@@ -200,6 +201,8 @@ impl<'a> RowStream<'a> {
     ) -> SqlResult<ShardRequest> {
         let RowBatch { cleared, rows, .. } = batch;
         let shard = self.source(state)?;
+        let is_frozen = || shard.ledger.frozen().iter().eq(self.epochs.iter().map(|(at, _)| at));
+        assert!(!is_last || is_frozen(), "rows can change after the last part of a migration");
         // The last part confirms that the earlier ones are current, so it names every table.
         let all = shard.store.tables().map(|table| table.id).filter(|_| is_last);
         let tables: BTreeSet<_> =

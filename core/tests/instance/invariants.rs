@@ -1,7 +1,9 @@
 //! Tests that the assertions of transactions, replication and rebalancing stop a planted mistake.
 
 use basalt_base::{BucketId, TransactionId};
+use basalt_core::internals::rebalance::handover::apply_bucket_change;
 use basalt_core::internals::state::InstanceHandle;
+use basalt_shard::txn::ledger::BucketChange;
 use basalt_types::RowWrite;
 
 use super::*;
@@ -74,5 +76,15 @@ fn freeze_of_a_prepared_row() {
         let id = prepare(state, 1);
         freeze(state);
         state.apply_outcome(id, None, false).unwrap();
+    });
+}
+
+#[test]
+#[should_panic(expected = "given up without being frozen")]
+fn handover_of_a_bucket_that_is_served() {
+    plant(async |instance| {
+        let term = instance.borrow().replicas.leading_term().unwrap();
+        let given = BucketChange::Given { buckets: vec![BUCKET], to: GroupId(2), attempt: 1 };
+        apply_bucket_change(instance, term, given).await.unwrap();
     });
 }
