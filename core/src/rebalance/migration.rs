@@ -540,7 +540,10 @@ impl State {
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         let is_written = (shard.ledger.prepared().flat_map(|(_, prepared)| &prepared.writes))
             .any(|write| buckets.contains(&write.bucket));
-        assert!(!is_written && !shard.store.has_intents(), "a logged transaction can change frozen rows");
+        assert!(
+            !is_written && !shard.store.has_intents(),
+            "a logged transaction can change frozen rows"
+        );
         shard.ledger.freeze(&buckets);
         if overdue > 0 {
             basalt_runtime::sometimes!("buckets: handed over despite open transactions");

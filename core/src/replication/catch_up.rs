@@ -41,6 +41,7 @@ pub fn advance(instance: &InstanceHandle, state: &mut State) {
         return;
     };
     let group = &mut shard.group;
+    assert!(start <= group.node().snapshot().index, "entry {start} is given up without a snapshot");
     group.retain_in_wal(start);
     if let Some(wal) = state.replication.persistence.wal_mut() {
         wal.hold(group.id(), group.node().log_start());

@@ -117,8 +117,11 @@ pub fn advance(instance: &InstanceHandle) {
         let due = state.snapshots_due(&pinned);
         // Creating a snapshot includes a cleanup, so those groups need no separate one.
         let cleanups = state.replication.cleanups_due(&due);
-        let begun = due.iter().chain(&cleanups).map(|group| (*group, ()));
-        state.replication.snapshots.creating.extend(begun);
+        for group in due.iter().chain(&cleanups) {
+            let SnapshotState { creating, fetching, .. } = &mut state.replication.snapshots;
+            let is_alone = creating.insert(*group, ()).is_none() && !fetching.contains_key(group);
+            assert!(is_alone, "two tasks change the snapshot files of group {group}");
+        }
         (due, cleanups)
     };
     for group in due {

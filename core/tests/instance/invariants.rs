@@ -1,6 +1,7 @@
 //! Tests that the assertions of transactions, replication and rebalancing stop a planted mistake.
 
-use basalt_base::{BucketId, TransactionId};
+use basalt_base::{BucketId, LogIndex, Term, TransactionId};
+use basalt_consensus::raft::SnapshotMeta;
 use basalt_core::internals::rebalance::handover::apply_bucket_change;
 use basalt_core::internals::state::InstanceHandle;
 use basalt_shard::txn::ledger::BucketChange;
@@ -87,4 +88,28 @@ fn handover_of_a_bucket_that_is_served() {
         let given = BucketChange::Given { buckets: vec![BUCKET], to: GroupId(2), attempt: 1 };
         apply_bucket_change(instance, term, given).await.unwrap();
     });
+}
+
+/// Registers a snapshot whose position is that of the last applied entry, changed by `mistake`.
+fn register_snapshot(mistake: fn(&mut SnapshotMeta)) {
+    plant(async move |instance| {
+        let State { replication, env, replicas, .. } = &mut *instance.borrow_mut();
+        let shard = replicas.shard.as_ref().unwrap();
+        let membership = shard.group.membership().clone();
+        let mut meta = SnapshotMeta { index: shard.applied, term: shard.applied_term, membership };
+        mistake(&mut meta);
+        replication.register_snapshot(env, replicas, GroupId(1), meta);
+    });
+}
+
+#[test]
+#[should_panic(expected = "covers uncommitted entries")]
+fn snapshot_beyond_the_commit_index() {
+    register_snapshot(|meta| meta.index = LogIndex(meta.index.0 + 1));
+}
+
+#[test]
+#[should_panic(expected = "has a wrong term")]
+fn snapshot_with_a_later_term() {
+    register_snapshot(|meta| meta.term = Term(meta.term.0 + 1));
 }

@@ -227,6 +227,11 @@ impl ReplicationState {
         if position.index <= member.node().snapshot().index {
             return;
         }
+        let raft::SnapshotMeta { index, term, .. } = position;
+        assert!(index <= member.committed(), "snapshot {index} covers uncommitted entries");
+        let is_logged = index > member.node().log_start();
+        let has_term = !is_logged || member.node().entry_term(index) == Some(term);
+        assert!(has_term, "snapshot {index} has a wrong term");
         let before = member.node().snapshot().index;
         let compact_to = self.compaction_index(env, member, position.index);
         let Some(member) = replicas.group_mut(group) else { return };

@@ -347,6 +347,8 @@ impl ReplicationState {
         staged: StagedSnapshot,
         offer: Message,
     ) {
+        // A concurrent cleanup would not know of the fetched file, and could remove it.
+        assert!(!self.snapshots.creating.contains_key(&group), "a fetch overlaps a cleanup");
         self.snapshots.staged.insert(group, (index, staged));
         let now = env.now.mono;
         if let Some(member) = replicas.group_mut(group) {
@@ -398,7 +400,8 @@ impl State {
                 if let Some(shard) = &mut self.replicas.shard {
                     let (unloaded, position) = *fetched;
                     shard.restore(index, meta.term, position);
-                    self.replication.snapshots.installed = Some(unloaded);
+                    let waiting = self.replication.snapshots.installed.replace(unloaded);
+                    assert!(waiting.is_none(), "snapshot {index} replaces one that is not loaded");
                     self.transactions.close_all();
                 }
             }

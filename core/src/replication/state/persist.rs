@@ -91,6 +91,7 @@ impl RaftPersistence {
 
     /// Appends a mark for a durable snapshot, and releases the group's WAL entries up to `release`.
     pub fn mark_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta, release: LogIndex) {
+        assert!(release <= meta.index, "entry {release} is released without a snapshot");
         let wal = self.wal.as_mut().expect("groups start after recovery");
         wal.append(&[mark(group, meta)]);
         wal.release(group, release);

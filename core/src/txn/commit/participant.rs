@@ -394,7 +394,8 @@ impl State {
         // Without a record the transaction is presumed to have aborted, so a commit must keep one
         // for as long as another participant may ask.
         let record = shard.ledger.transaction(id);
-        if let (Some(TwoPhaseRecord::Committed { stamp, .. }), Some(clock)) = (record, voted_clock) {
+        if let (Some(TwoPhaseRecord::Committed { stamp, .. }), Some(clock)) = (record, voted_clock)
+        {
             assert!(*stamp > clock, "the stamp of {id:?} does not follow its participants' clocks");
         }
         let is_committed = record.map(|record| matches!(record, TwoPhaseRecord::Committed { .. }));
