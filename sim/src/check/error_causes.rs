@@ -48,7 +48,7 @@ use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
 use crate::workload::wire::{DEGRADED, STORE_FAILURE};
-use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
+use crate::workload::{DatabaseAction, Ending, Op, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
@@ -151,7 +151,6 @@ enum Table {
     Inserted,
     Pairs,
     Accounts,
-    Own,
     Items,
     Batches,
     Bulk,
@@ -246,26 +245,6 @@ impl ErrorCauses {
                 }
             }
         }
-    }
-
-    /// Returns `history` without the catalog lookups that ran during a fault, because a partitioned
-    /// instance may serve a stale catalog. Only schema changes and the other lookups remain.
-    pub fn undisturbed_catalog_lookups(&self, history: &History) -> History {
-        let operations = history.operations();
-        let faults = self.fault_periods();
-        let mut dropped = BTreeSet::new();
-        for lookup in operations.iter().filter(|o| o.invocation.op == Op::ScratchListed) {
-            let until_ns = lookup.completion.map_or(u64::MAX, |(entry, _)| entry.time_ns);
-            let during = Period { from_ns: lookup.invocation.time_ns, until_ns };
-            if faults.iter().any(|fault| fault.overlaps(during)) {
-                dropped.insert(lookup.invoked_at);
-                dropped.extend(lookup.completion.map(|(_, at)| at));
-            }
-        }
-        let kept = (1u64..).zip(&history.entries).filter(|(at, entry)| {
-            matches!(entry.op, Op::Schema { .. } | Op::ScratchListed) && !dropped.contains(at)
-        });
-        History { entries: kept.map(|(_, entry)| entry.clone()).collect(), ..History::default() }
     }
 
     /// Returns the periods in which a fault can have an effect anywhere. Each lasts until the
@@ -712,7 +691,6 @@ fn table_of(op: Op) -> Table {
         Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
         Op::PairWrite { .. } => Table::Pairs,
         Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
-        Op::OwnUpdate { .. } => Table::Own,
         Op::ItemInsert { .. }
         | Op::ItemUpdate { .. }
         | Op::ItemDelete { .. }
@@ -741,22 +719,11 @@ fn is_ddl(request: &RequestRecord) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Entry, Outcome, SchemaChange, Transaction};
+    use crate::workload::{Outcome, SchemaChange, Transaction};
 
     const SECOND_NS: u64 = 1_000_000_000;
     const CONFLICT: &str = "40001 A row of relation \"t\" was changed";
     const WRITE: Op = Op::Write { key: 1, value: 2 };
-
-    /// Builds a history from (second, operation, outcome) tuples. Each operation takes 1 ms.
-    fn history(operations: &[(u64, Op, Outcome)]) -> History {
-        let mut history = History::default();
-        for (process, (second, op, outcome)) in (0..).zip(operations) {
-            let entry = |time_ns, outcome| Entry { time_ns, process, client: 0, op: *op, outcome };
-            history.push(entry(second * SECOND_NS, Outcome::Invoked));
-            history.push(entry(second * SECOND_NS + 1_000_000, outcome.clone()));
-        }
-        history
-    }
 
     fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
         let mut last_answered_ns = 0;
@@ -964,14 +931,5 @@ mod tests {
         causes.has_impatient_moves = true;
         assert!(accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
         assert!(!accepts(&causes, &[(11, WRITE, Outcome::Info("08007 unknown".to_owned()))]));
-    }
-
-    #[test]
-    fn catalog_lookups_during_a_fault_are_dropped() {
-        let lookups = [5, 11, 20].map(|second| done(second, Op::ScratchListed));
-        let kept = after_fault_at(10).undisturbed_catalog_lookups(&history(&lookups));
-        let seconds: Vec<u64> =
-            kept.entries.iter().map(|entry| entry.time_ns / SECOND_NS).collect();
-        assert_eq!(seconds, [5, 5, 20, 20]);
     }
 }

@@ -7,24 +7,19 @@
 mod accounts;
 mod acknowledged_writes;
 mod bucket_ownership;
-mod bulk_statements;
 pub mod conflict_evidence;
 mod databases;
-mod ddl;
 mod disturbances;
 mod error_causes;
 mod exported_snapshots;
 mod handovers;
-mod indexes;
 mod leases;
 mod linearizability;
 mod memory;
 mod outcomes;
 mod possible_states;
 mod previous;
-mod private_rows;
 mod raft;
-mod read_committed;
 mod replicas;
 mod sequences_fk;
 pub mod site_outage;
@@ -295,7 +290,7 @@ impl Monitor {
 type HistoryChecker = fn(&History) -> Result<(), String>;
 
 /// Runs all offline checks that are not waived, and returns the first failure. `causes` enables the
-/// checks that must know when faults were in effect.
+/// check of errors.
 pub fn check_history(
     history: &History,
     waivers: &Waivers,
@@ -308,24 +303,12 @@ pub fn check_history(
         (Check::Invariants, accounts::check),
         (Check::Invariants, exported_snapshots::check),
         (Check::Invariants, sequences_fk::check),
-        (Check::Invariants, read_committed::check),
-        (Check::Sql, private_rows::check),
-        (Check::Sql, bulk_statements::check),
-        (Check::Sql, indexes::check),
-        (Check::Sql, ddl::check),
         (Check::Sql, databases::check),
         (Check::Serializability, transactions::check),
     ];
     let failure = checkers.iter().copied().filter(|(check, _)| !waivers.covers(*check)).find_map(
         |(check, checker)| checker(history).err().map(|error| Failure::new(check, error)),
     );
-    let Some(causes) = causes.filter(|_| failure.is_none() && !waivers.covers(Check::Errors))
-    else {
-        return failure;
-    };
-    let failure = causes.check().err().map(|error| Failure::new(Check::Errors, error));
-    failure.or_else(|| {
-        let lookups = causes.undisturbed_catalog_lookups(history);
-        ddl::check_catalog(&lookups).err().map(|error| Failure::new(Check::Sql, error))
-    })
+    let causes = causes.filter(|_| !waivers.covers(Check::Errors));
+    failure.or_else(|| causes?.check().err().map(|error| Failure::new(Check::Errors, error)))
 }

@@ -9,7 +9,10 @@ use basalt_core::runtime::Rng;
 use crate::feature::Feature;
 use crate::plan::{ClientPlan, Limit, LimitOverrides, Plan, TIGHT_LIMITS, Topology};
 use crate::workload::greedy;
-use crate::workload::{Op, SETUP_ROWS};
+use crate::workload::Op;
+
+/// The number of rows that any table may have without the inserts of the fixed operations.
+const SETUP_ROWS: u64 = 120;
 
 /// The maximum number of log entries and of pages that the largest table may need. Runs would
 /// otherwise be slow, because each costs a round trip.

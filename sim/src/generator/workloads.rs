@@ -54,9 +54,6 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
     if plan.has(Interruptions) && rng.below(2) == 0 {
         clients.push(workload::generate_canceler(chaos_ms, rng));
     }
-    if plan.has(Sharded) {
-        workload::add_truncations(&mut clients, rng);
-    }
     if !plan.has(Calm) {
         workload::add_followers(&mut clients, rng);
     }

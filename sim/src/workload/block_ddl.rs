@@ -1,15 +1,11 @@
 //! Schema changes inside the racing transaction blocks, on the tables that those blocks write.
 //!
-//! One rewrite adds [`COUNTER_SHIFT`] to the initial counters, whose values thus show how many such
-//! rewrites have committed. The unique values always have an index, although it is replaced. While
-//! the foreign key is dropped, the row -1 of `counters` exists and excuses orphaned rows. That row
-//! changes in the same transaction as the constraint.
+//! The unique values always have an index, although it is replaced. While the foreign key is
+//! dropped, the row -1 of `counters` exists and excuses orphaned rows. That row changes in the same
+//! transaction as the constraint.
 
 use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
-
-/// The amount that [`TableChange::ShiftCounters`] adds. It exceeds the number of increments.
-pub const COUNTER_SHIFT: i64 = 1_000_000;
 
 /// The schema change of a racing transaction block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,8 +29,6 @@ pub enum TableChange {
     AddForeignKey,
     /// Like `AddForeignKey`, but the key is checked at commit.
     AddDeferredForeignKey,
-    /// Adds [`COUNTER_SHIFT`] to the counters that exist from the start.
-    ShiftCounters,
     /// Builds a second index on the unique values.
     BuildClaimsIndex,
     /// Drops the older index on the unique values, provided that there are two.
@@ -66,10 +60,10 @@ impl TableChange {
     pub const CONCURRENT_CYCLES: &[&[TableChange]] = {
         use TableChange::*;
         &[
-            &[ShiftCounters],
-            &[ShiftCounters, TruncateChildren, RewriteParents],
+            &[RewriteCounters],
+            &[RewriteCounters, TruncateChildren, RewriteParents],
             &[BuildClaimsIndex, SwapClaimsIndex],
-            &[DropForeignKey, AddDeferredForeignKey, RewriteParents, ShiftCounters],
+            &[DropForeignKey, AddDeferredForeignKey, RewriteParents, RewriteCounters],
         ]
     };
 
@@ -77,9 +71,6 @@ impl TableChange {
         use TableChange::*;
         match self {
             RewriteCounters => &["ALTER TABLE counters ALTER v TYPE BIGINT USING v + 0"],
-            ShiftCounters => &[
-                "ALTER TABLE counters ALTER v TYPE BIGINT USING CASE WHEN k < 3 THEN v ELSE v + 1000000 END",
-            ],
             BuildClaimsIndex => &["CREATE UNIQUE INDEX claims_next ON claims (u)"],
             SwapClaimsIndex => &[
                 "ALTER TABLE claims DROP CONSTRAINT IF EXISTS claims_u_key",

@@ -76,10 +76,6 @@ impl Script for BulkScript {
         (at, code) == (2, "23505")
     }
 
-    fn rows_after(&self, statements: usize) -> Option<&Rows> {
-        (statements > 7).then_some(&self.seen)
-    }
-
     fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen)
     }

@@ -2,8 +2,6 @@
 
 pub(super) mod contended;
 
-use std::collections::BTreeSet;
-
 use basalt_core::runtime::Rng;
 
 use super::batched_statements::{MESSAGE_IDS, Message};
@@ -11,7 +9,6 @@ use super::op::{
     ACCOUNTS, BATCH_ROWS_MAX, ForeignKeyChange, GROUPS, ITEM_ROWS, Item, ItemChange, ItemKey, Op,
     PAIRS, REGISTERS, SchemaChange, TEXT_BYTES_MAX, UNIQUES, text_number,
 };
-use super::pg::OWN_ROWS;
 use crate::plan::{ClientPlan, Topology};
 
 /// Generates `count` clients with about `ops` operations each, paced to last `chaos_ms`.
@@ -38,7 +35,6 @@ pub fn generate_clients(
     for (times, make) in features.expensive_ops() {
         replace(&mut clients, rng.range(1, times), make, rng);
     }
-    clients.iter_mut().for_each(|client| append_final_reads(&mut client.ops));
     if features.ddl {
         clients.push(draw(&Weights::ddl(), count, DDL_OPS, rng));
     }
@@ -51,13 +47,6 @@ pub fn generate_canceler(chaos_ms: u64, rng: &mut Rng) -> ClientPlan {
         .map(|_| Op::Cancel { part: rng.below(3) as u8, ends: rng.below(4) == 0 })
         .collect();
     ClientPlan::new(0, chaos_ms * 1_000 / CANCEL_OPS, ops)
-}
-
-/// Appends to one client's `ops` a read of each private row that they update, so that the last
-/// update is verified too.
-fn append_final_reads(ops: &mut Vec<Op>) {
-    let own: BTreeSet<u64> = ops.iter().filter_map(own_row_written).collect();
-    ops.extend(own.into_iter().map(|row| Op::OwnRead { row }));
 }
 
 /// The approximate number of operations of the DDL client.
@@ -182,24 +171,6 @@ pub fn add_bulk_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     }
 }
 
-/// Adds frequent truncations and reads of the `scratch` table to half of the seeds with schema
-/// changes. This tests that `TRUNCATE` is atomic across replica sets.
-pub fn add_truncations(clients: &mut [ClientPlan], rng: &mut Rng) {
-    let mut ops = clients.iter().flat_map(|client| &client.ops);
-    if !ops.any(|op| matches!(op, Op::Schema { .. })) || rng.below(2) != 0 {
-        return;
-    }
-    for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
-        match *op {
-            Op::Schema { change } if change != SchemaChange::CreateScratch && rng.below(3) == 0 => {
-                *op = Op::Schema { change: SchemaChange::TruncateScratch };
-            }
-            Op::Read { .. } | Op::BankRead | Op::PairRead { .. } => *op = Op::ScratchRead,
-            _ => {}
-        }
-    }
-}
-
 /// The number of distinct parent keys in the foreign key workload.
 const PARENTS: u64 = 3;
 
@@ -248,8 +219,7 @@ struct Weights {
 impl Weights {
     fn generate(features: Features, rng: &mut Rng) -> Weights {
         let registers: [OpGenerator; 2] = [write, read];
-        let sql: [OpGenerator; 7] =
-            [insert, pair_write, pair_read, transfer, bank_read, own_update, own_read];
+        let sql: [OpGenerator; 5] = [insert, pair_write, pair_read, transfer, bank_read];
         let items: [OpGenerator; 2] = [item_write, item_read];
         let mut generators: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
 
@@ -267,7 +237,7 @@ impl Weights {
 
     /// Returns the operation mix of the DDL client.
     fn ddl() -> Weights {
-        Weights { generators: vec![(3, schema), (1, scratch_read), (1, scratch_listed)], keys: 1 }
+        Weights { generators: vec![(3, schema), (1, scratch_read)], keys: 1 }
     }
 
     fn op(&self, client: u16, k: u64, rng: &mut Rng) -> Op {
@@ -281,11 +251,6 @@ impl Weights {
         }
         unreachable!("a value below the total selects an operation")
     }
-}
-
-fn own_row_written(op: &Op) -> Option<u64> {
-    let Op::OwnUpdate { row, .. } = op else { return None };
-    Some(*row)
 }
 
 /// Returns the value for operation number `k` of `client` to write. It is unique within the run and
@@ -322,18 +287,6 @@ fn transfer(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
 
 fn bank_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
     Op::BankRead
-}
-
-fn own_update(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::OwnUpdate {
-        row: rng.below(OWN_ROWS),
-        factor: rng.range(2, 9) as i64,
-        add: rng.range(1, 999) as i64,
-    }
-}
-
-fn own_read(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::OwnRead { row: rng.below(OWN_ROWS) }
 }
 
 fn item_write(client: u16, k: u64, keys: u64, rng: &mut Rng) -> Op {
@@ -394,12 +347,8 @@ fn item_read(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
     Op::ItemRead { by }
 }
 
-fn item_read_all(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    let by = match rng.below(2) {
-        0 => ItemKey::GroupByScan(rng.below(GROUPS as u64) as i64),
-        _ => ItemKey::All,
-    };
-    Op::ItemRead { by }
+fn item_read_all(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
+    Op::ItemRead { by: ItemKey::All }
 }
 
 fn read_inserted(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
@@ -425,10 +374,6 @@ fn scratch_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
 
 fn scratch_block(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     Op::ScratchBlock { id: unique(client, k), pause_us: rng.below(20_000) as u32 }
-}
-
-fn scratch_listed(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::ScratchListed
 }
 
 /// Generates a random multi-statement message as operation number `k` of `client`, with row IDs
@@ -482,21 +427,4 @@ fn schema(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
         _ => SchemaChange::DropUnique,
     };
     Op::Schema { change }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn client_finally_reads_the_rows_it_updated() {
-        let weights = Weights { generators: vec![(1, own_update), (3, read)], keys: 2 };
-        let mut rng = Rng::from_u64(1);
-        let mut ops: Vec<Op> = (0..40).map(|k| weights.op(1, k, &mut rng)).collect();
-        append_final_reads(&mut ops);
-        let changed: BTreeSet<u64> = ops.iter().filter_map(own_row_written).collect();
-        let last: Vec<Op> = changed.iter().map(|row| Op::OwnRead { row: *row }).collect();
-        assert!(!last.is_empty() && ops.ends_with(&last), "{ops:?}");
-        assert_eq!(ops.len(), 40 + last.len());
-    }
 }

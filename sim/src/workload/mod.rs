@@ -50,25 +50,21 @@ mod transaction;
 pub mod wire;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
-pub use block_ddl::{BlockDdl, COUNTER_SHIFT, Position, TableChange};
 pub use client::{Client, ClientAction, ClusterView, Input, Problem, RequestRecord, Wait};
 pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
 pub use generate::contended::{add_schema_changers, generate_contended, generate_probe};
 pub use generate::{
-    add_bulk_transactions, add_followers, add_truncations, generate_bulk, generate_canceler,
+    add_bulk_transactions, add_followers, generate_bulk, generate_canceler,
     generate_clients, generate_fill, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
-pub use op::{
-    ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, ForeignKeyChange, ITEM_ROWS, Item, ItemChange, ItemKey,
-    OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, own_row_next,
-};
+pub use op::{ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, Op, PAIRS, REGISTERS, SchemaChange};
 pub use operations::RESPONSE_NS_MAX;
-pub use pg::{KEYS_PER_CLIENT, PASSWORD, SETUP_ROWS, final_reads, final_writes, own_keys};
+pub use pg::{PASSWORD, final_reads, final_writes};
 pub use protocol::{
     ENGINE_CHOICES, ReadOptions, Response, SessionOptions, SetupOption, TightLimit,
 };
-pub use read_committed::{COUNTERS, Race, RaceAction, generate_race_clients};
+pub use read_committed::generate_race_clients;
 pub use session::{Interruption, Retries, SECOND_NS, Session, StreamEvent, TIMED_OUT};
 pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,

@@ -18,8 +18,6 @@ pub const PAIRS: u64 = 4;
 /// The number of bank accounts. Each starts with a balance of `ACCOUNT_START`.
 pub const ACCOUNTS: u64 = 6;
 pub const ACCOUNT_START: i64 = 100;
-/// The modulus for arithmetic on a client's private rows.
-pub const OWN_MODULUS: i64 = 1_000_003;
 /// The number of `items` rows that each client owns.
 pub const ITEM_ROWS: usize = 4;
 /// The maximum number of rows in a batch insert.
@@ -77,17 +75,6 @@ pub enum Op {
         amount: i64,
     },
     BankRead,
-    /// Sets `v = (v * factor + add) % OWN_MODULUS` on one of the client's private rows.
-    OwnUpdate {
-        row: u64,
-        factor: i64,
-        add: i64,
-    },
-    OwnRead {
-        row: u64,
-    },
-    /// Reads the private rows of all clients, as part of the final reads.
-    OwnReadAll,
     /// Inserts one of the client's rows into `items`. Its `u` may conflict with another client's
     /// row.
     ItemInsert {
@@ -128,8 +115,6 @@ pub enum Op {
     BulkDelete,
     /// Reads the count of the client's `bulk` rows and the sum of their counters.
     BulkRead,
-    /// Reads the `bulk` count and sum of every client, as part of the final reads.
-    BulkReadAll,
     /// Updates the client's `bulk` rows twice and then counts them, in one transaction.
     BulkBlock,
     /// Calls `nextval` on a sequence.
@@ -179,8 +164,6 @@ pub enum Op {
         /// The average pause between the statements, in microseconds.
         pause_us: u32,
     },
-    /// Checks whether `pg_class` lists the `scratch` table.
-    ScratchListed,
     /// Sends several statements in one message. Row IDs are unique, as for `Insert`.
     Message {
         first: i64,
@@ -196,8 +179,6 @@ pub enum Op {
     Statistics {
         id: i64,
     },
-    /// Reads the ID and schema version of every table from the catalog.
-    CatalogRead,
     /// Creates, drops or uses one of several databases.
     Database {
         number: usize,
@@ -208,9 +189,7 @@ pub enum Op {
 }
 
 /// The non-key columns of an `items` row.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Item {
     /// The column with a unique constraint.
     pub u: Option<i64>,
@@ -238,22 +217,7 @@ pub enum ItemKey {
     Row(usize),
     U(i64),
     Group(i64),
-    /// Finds the rows with this `g` by a full scan instead of the index.
-    GroupByScan(i64),
     All,
-}
-
-impl ItemKey {
-    /// Returns whether a row with the column values `item` matches the predicate. `row` is its
-    /// index among its owner's rows, and the owner is ignored.
-    pub fn matches(self, row: usize, item: Item) -> bool {
-        match self {
-            ItemKey::Row(wanted) => row == wanted,
-            ItemKey::U(u) => item.u == Some(u),
-            ItemKey::Group(g) | ItemKey::GroupByScan(g) => item.g == Some(g),
-            ItemKey::All => true,
-        }
-    }
 }
 
 /// A DDL statement.
@@ -362,22 +326,17 @@ impl Op {
                 | Op::ReadOneInserted { .. }
                 | Op::PairRead { .. }
                 | Op::BankRead
-                | Op::OwnRead { .. }
-                | Op::OwnReadAll
                 | Op::ItemRead { .. }
                 | Op::BatchRead
                 | Op::BulkRead
-                | Op::BulkReadAll
                 | Op::Orphans
                 | Op::Snapshot
                 | Op::ExportSnapshot { .. }
                 | Op::ImportSnapshot
                 | Op::Listen
                 | Op::ScratchRead
-                | Op::ScratchListed
                 | Op::Statistics { .. }
                 | Op::Cancel { .. }
-                | Op::CatalogRead
         )
     }
 
@@ -457,7 +416,6 @@ impl Op {
             Op::Write { .. }
             | Op::Insert { .. }
             | Op::Notify { .. }
-            | Op::OwnUpdate { .. }
             | Op::ItemInsert { .. }
             | Op::ScratchInsert { .. }
             | Op::Database { action: DatabaseAction::Insert { .. }, .. }
@@ -513,7 +471,6 @@ impl Op {
                 | Op::BulkUpdate
                 | Op::BulkDelete
                 | Op::BulkRead
-                | Op::BulkReadAll
                 | Op::BulkBlock
         )
     }
@@ -535,7 +492,7 @@ impl Op {
     }
 
     /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
-    /// `code`. The checks verify whether that state was possible.
+    /// `code`.
     pub fn may_fail_with(self, code: &str) -> bool {
         match self {
             Op::ItemInsert { .. }
@@ -575,12 +532,6 @@ impl SchemaChange {
             _ => "42P01",
         }
     }
-}
-
-/// Returns `(value * factor + add) % OWN_MODULUS`, the new value of a client's private row after an
-/// [`Op::OwnUpdate`].
-pub fn own_row_next(value: i64, factor: i64, add: i64) -> i64 {
-    (value * factor + add) % OWN_MODULUS
 }
 
 #[cfg(test)]

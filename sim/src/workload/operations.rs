@@ -542,7 +542,7 @@ impl Runner {
 fn reconnects(op: Op, at: usize, response: &Response, retried: Option<u32>) -> bool {
     let has_failed = matches!(response, Response::Failed { .. } | Response::Unknown { .. });
     // The other instances must have the same catalog.
-    let switches = op == Op::CatalogRead || matches!(op, Op::Schema { .. }) && at.is_multiple_of(2);
+    let switches = matches!(op, Op::Schema { .. }) && at.is_multiple_of(2);
     // The connection is often kept after an error, to test that it remains usable.
     let gives_up = match response {
         Response::Unknown { .. } => at.is_multiple_of(2),

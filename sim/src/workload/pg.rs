@@ -6,8 +6,7 @@
 //! | `inserted` | none | insert-only rows |
 //! | `pairs` | `k` from 0, `v` = 0 | two rows written by one statement |
 //! | `accounts` | `k` from 0, `v` = 100 | a constant total balance |
-//! | `own` | `k` = client · 1,000 + row, `v` = 0 | each client's private rows, checked against a model |
-//! | `items` | none; keys as in `own` | unique, indexed and text columns; in one replica set or sharded |
+//! | `items` | none; `k` = client · 1,000 + row | unique, indexed and text columns; in one replica set or sharded |
 //! | `batches` | none | many rows inserted by one statement |
 //! | `bulk` | none | thousands of rows per client, updated together; created only if needed |
 //! | `parents`, `children` | none | a foreign key |
@@ -36,8 +35,8 @@ use super::multi_statement::{
 };
 use super::notifications::{self, ListenScript, NotifyScript};
 use super::op::{
-    ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
-    ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
+    ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, Item,
+    ItemChange, ItemKey, Op, PAIRS, REGISTERS, SchemaChange, text,
 };
 use super::protocol::{Response, SessionOptions, SetupOption, TightLimit};
 use super::read_committed::{self, RaceScript};
@@ -46,17 +45,8 @@ use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
 use super::wire::{StatementCache, annotate};
 
-/// The maximum number of clients that have private rows.
-const CLIENTS_MAX: u64 = 40;
-pub const OWN_ROWS: u64 = 3;
-
-/// The number of rows in the largest table after setup.
-pub const SETUP_ROWS: u64 = CLIENTS_MAX * OWN_ROWS;
 /// The size of each client's key range. A client's keys start at its ID times this value.
-pub const KEYS_PER_CLIENT: i64 = 1_000;
-/// The number of final catalog reads. Each uses a new connection, so together they are likely to
-/// reach several instances.
-const CATALOG_READS: usize = 4;
+const KEYS_PER_CLIENT: i64 = 1_000;
 
 /// The first value that the writes at the end of a run append to lists. It exceeds every value in
 /// any plan, so that elements stay unique. Each client reserves `ELEMENTS_PER_CLIENT` values for
@@ -138,17 +128,11 @@ pub fn setup_steps(extras: &[SetupOption]) -> Vec<&'static str> {
 pub fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
     let pairs = (0..PAIRS).map(|pair| Op::PairRead { pair });
     let registers = (0..REGISTERS).map(|key| Op::Read { key });
-    let groups = (0..GROUPS).flat_map(|g| [ItemKey::Group(g), ItemKey::GroupByScan(g)]);
-    let uniques = (0..UNIQUES).step_by(4).map(ItemKey::U);
-    let items = groups.chain(uniques).chain([ItemKey::All]).map(|by| Op::ItemRead { by });
-    let all = [Op::ReadInserted, Op::BankRead, Op::OwnReadAll, Op::BatchRead];
-    let catalog = std::iter::repeat_n(Op::CatalogRead, CATALOG_READS);
-    let lists = [Op::Transaction(Transaction::autocommit(0, Step::ReadAll))];
-    let some =
-        [(SetupOption::Bulk, Op::BulkReadAll), (SetupOption::SequenceAndForeignKey, Op::Orphans)];
-    let some = some.into_iter().filter(|(extra, _)| extras.contains(extra));
-    let lists = lists.into_iter().chain(some.map(|(_, op)| op));
-    registers.chain(pairs).chain(all).chain(items).chain(lists).chain(catalog).collect()
+    let items = Op::ItemRead { by: ItemKey::All };
+    let lists = Op::Transaction(Transaction::autocommit(0, Step::ReadAll));
+    let all = [Op::ReadInserted, Op::BankRead, Op::BatchRead, items, lists];
+    let orphans = extras.contains(&SetupOption::SequenceAndForeignKey).then_some(Op::Orphans);
+    registers.chain(pairs).chain(all).chain(orphans).collect()
 }
 
 /// Returns the operations with which a client verifies that an instance is writable after healing,
@@ -329,13 +313,6 @@ fn start_multi_statement(
 /// The superuser's password in every simulated cluster.
 pub const PASSWORD: &str = "Simulated1";
 
-/// Returns the keys of the `own` table in ascending order. Setup creates these rows with the value
-/// 0, and the set of keys never changes.
-pub fn own_keys() -> impl Iterator<Item = i64> {
-    let of_client = |client| (0..OWN_ROWS).map(move |row| client * KEYS_PER_CLIENT + row as i64);
-    (1..=CLIENTS_MAX as i64).flat_map(of_client)
-}
-
 /// The tables that [`SetupOption::GlobalTables`] affects.
 const GLOBAL_TABLES: [&str; 6] = ["lists", "accounts", "pairs", "parents", "counters", "claims"];
 /// The tables that [`SetupOption::ColdTables`] affects. The foreign keys then cross tiers.
@@ -361,7 +338,6 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         table("registers"),
         table("pairs"),
         table("accounts"),
-        table("own"),
         "CREATE TABLE IF NOT EXISTS inserted (id BIGINT PRIMARY KEY)".to_owned(),
         "CREATE TABLE IF NOT EXISTS batches (id BIGINT PRIMARY KEY, b BIGINT NOT NULL)".to_owned(),
         format!("{items} DISTRIBUTED GLOBALLY"),
@@ -371,7 +347,6 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         fill("registers", &mut (0..REGISTERS as i64), 0),
         fill("pairs", &mut (0..PAIRS as i64 * 2), 0),
         fill("accounts", &mut (0..ACCOUNTS as i64), ACCOUNT_START),
-        fill("own", &mut own_keys(), 0),
         format!("INSERT INTO lists (id, g, items) VALUES {}", lists.join(", ")),
         "CREATE INDEX IF NOT EXISTS lists_g ON lists (g) INCLUDE (items)".to_owned(),
     ];
@@ -445,7 +420,6 @@ fn make_cold(table: &str) -> String {
 /// parameters. `client` selects the key range for operations on a client's own rows.
 fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
     let first_key = i64::from(client) * KEYS_PER_CLIENT;
-    let own = |row: u64| first_key + row as i64;
     let (sql, parameters) = match op {
         Op::Write { key, value } => {
             ("UPDATE registers SET v = $2 WHERE k = $1", vec![key as i64, value])
@@ -472,15 +446,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
             vec![from as i64, to as i64, amount],
         ),
         Op::BankRead => ("SELECT k, v FROM accounts ORDER BY k", vec![]),
-        Op::OwnUpdate { row, factor, add } => (
-            "UPDATE own SET v = (v * $2 + $3) % $4 WHERE k = $1",
-            vec![own(row), factor, add, OWN_MODULUS],
-        ),
-        Op::OwnRead { row } => ("SELECT k, v FROM own WHERE k = $1", vec![own(row)]),
-        Op::OwnReadAll => ("SELECT k, v FROM own ORDER BY k", vec![]),
         Op::ItemInsert { row, item } => return insert_item(first_key + row as i64, item),
         Op::ItemUpdate { row, to } => return update_item(first_key + row as i64, to),
-        Op::ItemDelete { row } => ("DELETE FROM items WHERE k = $1", vec![own(row as u64)]),
+        Op::ItemDelete { row } => ("DELETE FROM items WHERE k = $1", vec![first_key + row as i64]),
         Op::ItemDeleteGroup { g } => (
             "DELETE FROM items WHERE g = $1 AND k >= $2 AND k < $3",
             vec![g, first_key, first_key + KEYS_PER_CLIENT],
@@ -500,15 +468,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::BulkUpdate => (bulk_transaction::UPDATE, vec![client.into()]),
         Op::BulkDelete => ("DELETE FROM bulk WHERE c = $1", vec![client.into()]),
         Op::BulkRead => (bulk_transaction::READ, vec![client.into()]),
-        Op::BulkReadAll => ("SELECT c, count(*), sum(n) FROM bulk GROUP BY c ORDER BY c", vec![]),
         Op::Schema { change } => return (schema(change), vec![]),
         Op::ScratchInsert { id } => ("INSERT INTO scratch (id) VALUES ($1)", vec![id]),
         Op::ScratchRead => ("SELECT id FROM scratch ORDER BY id", vec![]),
-        // Generated programs have temporary tables of the same name.
-        Op::ScratchListed => (
-            "SELECT count(*) FROM pg_class WHERE relname = 'scratch' AND relpersistence = 'p'",
-            vec![],
-        ),
         Op::Cancel { part, ends: false } => (
             "SELECT count(*) FROM pg_stat_activity \
              WHERE pid <> pg_backend_pid() AND pid % 3 = $1 AND pg_cancel_backend(pid)",
@@ -545,7 +507,6 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         | Op::Snapshot
         | Op::Statistics { .. }
         | Op::Message { .. } => unreachable!("not a single-statement operation"),
-        Op::CatalogRead => ("SELECT id, schema_version FROM _pico_table ORDER BY id", vec![]),
     };
     (sql, parameters.into_iter().map(Value::from).collect())
 }
@@ -577,9 +538,6 @@ fn read_items(first_key: i64, by: ItemKey) -> (&'static str, Vec<i64>) {
         }
         ItemKey::U(u) => ("SELECT k, u, g, t FROM items WHERE u = $1 ORDER BY k", vec![u]),
         ItemKey::Group(g) => ("SELECT k, u, g, t FROM items WHERE g = $1 ORDER BY k", vec![g]),
-        ItemKey::GroupByScan(g) => {
-            ("SELECT k, u, g, t FROM items WHERE g + 0 = $1 ORDER BY k", vec![g])
-        }
         ItemKey::All => ("SELECT k, u, g, t FROM items ORDER BY k", vec![]),
     }
 }

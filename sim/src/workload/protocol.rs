@@ -42,11 +42,10 @@ pub enum SetupOption {
 
 /// The tables whose engine a plan chooses. The last one also stands for all others that clients
 /// create.
-pub const ENGINE_CHOICES: [&str; 15] = [
+pub const ENGINE_CHOICES: [&str; 14] = [
     "registers",
     "pairs",
     "accounts",
-    "own",
     "inserted",
     "batches",
     "items",

@@ -84,8 +84,7 @@ impl World<'_> {
         self.start_feed_clients();
     }
 
-    /// Starts the clients with fixed operations. Those that own rows come first, because only the
-    /// lowest IDs have any.
+    /// Starts the clients with fixed operations.
     fn start_workers(&mut self) {
         let mut workers: Vec<&ClientPlan> = self.plan.clients.iter().collect();
         workers.sort_by_key(|worker| worker.starts_last());

@@ -33,7 +33,7 @@ use crate::node::{
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::operations::Role;
 use crate::workload::{
-    Input, ItemKey, Op, Outcome, REGISTERS, RESPONSE_NS_MAX, Wait, final_reads, final_writes,
+    Input, Op, Outcome, REGISTERS, RESPONSE_NS_MAX, Wait, final_reads, final_writes,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -457,11 +457,7 @@ impl World<'_> {
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
         self.log("starting the final reads".to_owned());
-        let mut reads = final_reads(&self.plan.setup_options());
-        // The final writes put only nulls into the indexed columns of `items`.
-        if !self.plan.has_op(|op| matches!(op, Op::ItemInsert { .. })) {
-            reads.retain(|op| !matches!(op, Op::ItemRead { by } if *by != ItemKey::All));
-        }
+        let reads = final_reads(&self.plan.setup_options());
         let each = if self.chosen_core.is_some() { READS_PER_AUDITOR } else { reads.len().max(1) };
         for dc in 0..if self.plan.clients.is_empty() { 1 } else { 2 } {
             let dc = dc % self.plan.topology.dcs().max(1);

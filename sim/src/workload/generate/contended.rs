@@ -5,8 +5,8 @@ use basalt_core::runtime::Rng;
 
 use super::{
     OpGenerator, Weights, bank_read, batch_read, foreign_key_change, insert, item_read,
-    item_read_all, item_write, message, next_value, orphans, own_read, own_update, pair_read,
-    pair_write, read, read_inserted, schema, scratch_block, scratch_insert, scratch_listed,
+    item_read_all, item_write, message, next_value, orphans, pair_read,
+    pair_write, read, read_inserted, schema, scratch_block, scratch_insert,
     scratch_read, snapshot, statistics, transfer, unique, write,
 };
 use crate::feature::Feature;
@@ -29,7 +29,6 @@ fn generators(workload: Feature) -> Vec<(u64, OpGenerator)> {
             (3, scratch_insert),
             (3, scratch_read),
             (1, scratch_block),
-            (1, scratch_listed),
             (4, item_write),
             (2, item_read_all),
             (1, insert),
@@ -37,7 +36,7 @@ fn generators(workload: Feature) -> Vec<(u64, OpGenerator)> {
         ],
         Feature::Items => vec![(6, item_write), (2, item_read), (2, item_read_all)],
         Feature::Bulk => vec![(6, small_bulk), (1, small_batch), (2, batch_read)],
-        Feature::Registers => vec![(3, write), (3, read), (2, own_update), (1, own_read)],
+        Feature::Registers => vec![(3, write), (3, read)],
         Feature::ForeignKeys => vec![(6, foreign_key_change), (3, orphans), (2, next_value)],
         Feature::Inserts => {
             vec![(8, insert), (3, message), (1, read_inserted), (1, statistics)]
@@ -217,9 +216,7 @@ fn rewriting_client(client: u16, cycle: &[TableChange], rng: &mut Rng) -> Client
         let change = cycle[k as usize / 2 % cycle.len()];
         let action = match change {
             // An increment excuses no 23505, which an index build must not report.
-            TableChange::RewriteCounters
-            | TableChange::ShiftCounters
-            | TableChange::BuildClaimsIndex => increment(rng),
+            TableChange::RewriteCounters | TableChange::BuildClaimsIndex => increment(rng),
             TableChange::RewriteClaims | TableChange::SwapClaimsIndex => claim(client, k),
             _ => family_action(client, k, rng),
         };
