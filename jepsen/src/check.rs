@@ -10,9 +10,8 @@ use basalt_jepsen::history::read::{
     Format, guess_format, read_history, read_history_on_two_threads,
 };
 use basalt_jepsen::{
-    BankOptions, CheckOptions, Model, Statistics, Verdict, check_bank, check_closed_predicate,
-    check_list_append, check_long_fork, check_register, check_rw_register, check_set,
-    check_unique_ids, render,
+    BankOptions, CheckOptions, Model, Statistics, Verdict, check_bank, check_list_append,
+    check_register, check_set, render,
 };
 use clap::{Args, ValueEnum};
 
@@ -20,21 +19,12 @@ use clap::{Args, ValueEnum};
 enum Workload {
     /// Transactions that append unique elements to lists and read whole lists.
     ListAppend,
-    /// Transactions that read registers and write unique values to them.
-    RwRegister,
-    /// Transactions that write, insert or delete each key at most once, and read by key or by
-    /// predicate. Only this workload can distinguish G2 from G2-item.
-    ClosedPredicate,
     /// Single-key reads, writes and compare-and-set operations, checked for linearizability.
     Register,
     /// Adds to and reads of grow-only sets.
     Set,
     /// Transfers between accounts and reads of all balances, whose total must stay constant.
     Bank,
-    /// Generated IDs, which must all be distinct.
-    UniqueIds,
-    /// Single-key writes and transactions that read several keys.
-    LongFork,
 }
 
 /// Command-line options of `basalt-jepsen check`.
@@ -49,8 +39,8 @@ pub struct Arguments {
     /// Transactional models are read-uncommitted, read-committed, read-atomic, cursor-stability,
     /// consistent-view, repeatable-read, snapshot-isolation, serializable and strict-serializable.
     /// read-uncommitted, read-committed, snapshot-isolation and serializable also accept the
-    /// prefixes strong-session- (process order) and strong- (real-time order). The set, bank and
-    /// unique-ids workloads do not accept this option.
+    /// prefixes strong-session- (process order) and strong- (real-time order). The set and bank
+    /// workloads do not accept this option.
     #[arg(long, value_name = "MODEL")]
     consistency: Option<String>,
     /// Format of the history file. By default it is detected from the file extension or, failing
@@ -178,10 +168,7 @@ fn peak_memory_bytes() -> u64 {
 fn required_model(arguments: &Arguments) -> Result<Option<Model>, String> {
     let applies = |model: Model| match arguments.model {
         Workload::Register => model == Model::Linearizable,
-        Workload::ListAppend
-        | Workload::RwRegister
-        | Workload::ClosedPredicate
-        | Workload::LongFork => model != Model::Linearizable,
+        Workload::ListAppend => model != Model::Linearizable,
         _ => false,
     };
     match (&arguments.consistency, arguments.model) {
@@ -196,13 +183,7 @@ fn required_model(arguments: &Arguments) -> Result<Option<Model>, String> {
             }
         }
         (None, Workload::Register) => Ok(Some(Model::Linearizable)),
-        (
-            None,
-            Workload::ListAppend
-            | Workload::RwRegister
-            | Workload::ClosedPredicate
-            | Workload::LongFork,
-        ) => Ok(Some(Model::StrictSerializable)),
+        (None, Workload::ListAppend) => Ok(Some(Model::StrictSerializable)),
         (None, _) => Ok(None),
     }
 }
@@ -262,13 +243,9 @@ fn check(arguments: &Arguments, history: &History) -> Result<Verdict, String> {
     let bank = BankOptions { total: arguments.total, allow_negative: arguments.allow_negative };
     match arguments.model {
         Workload::ListAppend => check_list_append(history, &options),
-        Workload::RwRegister => check_rw_register(history, &options),
-        Workload::ClosedPredicate => check_closed_predicate(history, &options),
         Workload::Register => check_register(history, &options),
         Workload::Set => check_set(history, &options),
         Workload::Bank => check_bank(history, &bank, &options),
-        Workload::UniqueIds => check_unique_ids(history, &options),
-        Workload::LongFork => check_long_fork(history, &options),
     }
     .map_err(|error| format!("{}: {error}", arguments.file.display()))
 }

@@ -12,8 +12,6 @@ use clap::{Args, ValueEnum, value_parser};
 enum Model {
     /// Transactions that append unique elements to lists and read whole lists.
     ListAppend,
-    /// Transactions that read registers and write unique values to them.
-    RwRegister,
     /// Single-key reads, writes and compare-and-set operations.
     Register,
 }
@@ -77,7 +75,6 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     let options = GeneratorOptions {
         workload: match arguments.model {
             Model::ListAppend => Workload::ListAppend,
-            Model::RwRegister => Workload::RwRegister,
             Model::Register => Workload::Register,
         },
         seed: arguments.seed,

@@ -5,7 +5,7 @@
 //!   EDN, JSON Lines ─▶ history ─▶ transaction ─▶ graph ─▶ verdict ─▶ render
 //!   or API calls       │           ww, wr, rw…    cycles   anomalies   DOT, SVG, HTML
 //!                      ├─▶ register    (linearizability, per key)
-//!                      └─▶ invariant   (sets, banks, unique IDs)
+//!                      └─▶ invariant   (sets, banks)
 //!   generator ─▶ history          toy databases with known guarantees, to test the checker
 //!   workload, nemesis ─▶ history  requests and fault schedules for a real database
 //! ```
@@ -29,12 +29,10 @@ mod transaction;
 mod verdict;
 pub mod workload;
 
-pub use invariant::{BankOptions, check_bank, check_set, check_unique_ids};
+pub use invariant::{BankOptions, check_bank, check_set};
 pub use register::check_register;
 pub use rng::SeededRng;
-pub use transaction::{
-    check_closed_predicate, check_list_append, check_long_fork, check_rw_register,
-};
+pub use transaction::check_list_append;
 pub use verdict::{
     Anomaly, AnomalyKind, CheckError, CheckOptions, CycleClass, CycleEdge, CycleFamily, EdgeReason,
     Model, Statistics, Verdict,

@@ -71,7 +71,6 @@ impl Engine {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     ListAppend,
-    RwRegister,
     /// Single-key reads, writes and compare-and-set operations.
     Register,
 }

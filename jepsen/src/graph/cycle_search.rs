@@ -19,9 +19,6 @@
 //! iterative deepening and starts from a set of edges of which every cycle contains one, so short
 //! cycles are cheap to find even in very large components.
 //!
-//! Predicate anti-dependencies are added last, and only for classes that are more severe than any
-//! already found in the component.
-//!
 //! A class is skipped if it, or a more severe class, was already found with fewer edge types. A
 //! cycle reported with process or real-time order therefore depends on that order.
 
@@ -34,7 +31,6 @@ use crate::verdict::{CycleClass, CycleFamily, EdgeReason};
 const WRITES: EdgeMask = EdgeMask::new(&[EdgeReason::WriteWrite]);
 const READS: EdgeMask = EdgeMask::new(&[EdgeReason::WriteRead]);
 const ANTI_DEPENDENCIES: EdgeMask = EdgeMask::new(&[EdgeReason::ReadWrite]);
-const PREDICATES: EdgeMask = EdgeMask::new(&[EdgeReason::PredicateReadWrite]);
 
 fn order_edges(family: CycleFamily) -> EdgeMask {
     match family {
@@ -60,12 +56,6 @@ pub(crate) struct Component {
 impl Component {
     pub fn is_operation(&self, node: u32) -> bool {
         (node as usize) < self.times.len()
-    }
-
-    fn has_predicates(&self) -> bool {
-        let nodes = 0..self.graph.node_count() as u32;
-        let mut edges = nodes.flat_map(|node| self.graph.edges(node));
-        edges.any(|(_, reason)| PREDICATES.contains(reason))
     }
 }
 
@@ -94,39 +84,24 @@ pub(super) struct CycleRule {
 impl CycleRule {
     pub fn new(family: CycleFamily, class: CycleClass) -> CycleRule {
         use CycleClass as Class;
-        let any = if class.has_predicate() {
-            ANTI_DEPENDENCIES.with(PREDICATES)
-        } else {
-            ANTI_DEPENDENCIES
-        };
         let edges = match class {
             Class::G0 => WRITES,
-            Class::G1c | Class::GSingle | Class::GSinglePredicate => WRITES.with(READS),
-            Class::GNonadjacent | Class::GNonadjacentPredicate | Class::G2Item | Class::G2 => {
-                WRITES.with(READS).with(any)
-            }
+            Class::G1c | Class::GSingle => WRITES.with(READS),
+            Class::GNonadjacent | Class::G2Item => WRITES.with(READS).with(ANTI_DEPENDENCIES),
         };
-        let nonadjacent = matches!(class, Class::GNonadjacent | Class::GNonadjacentPredicate);
+        let nonadjacent = class == Class::GNonadjacent;
         CycleRule { family, class, mask: edges.with(order_edges(family)), nonadjacent }
     }
 
     /// Returns whether the cycle has exactly one anti-dependency, which is then its first edge.
     pub fn is_single(&self) -> bool {
-        matches!(self.class, CycleClass::GSingle | CycleClass::GSinglePredicate)
-    }
-
-    /// Returns whether the cycle search must also start from edges that point forward in the node
-    /// order, rather than only from back edges. This is needed for classes whose cycles start at a
-    /// predicate anti-dependency, because their only back edges may be item anti-dependencies.
-    fn can_begin_forward(&self) -> bool {
-        matches!(self.class, CycleClass::GNonadjacentPredicate | CycleClass::G2)
+        self.class == CycleClass::GSingle
     }
 
     /// Returns whether a cycle of this class can start with an edge of type `reason`.
     fn begins_with(&self, reason: EdgeReason) -> bool {
         match self.class {
             CycleClass::G0 | CycleClass::G1c => self.mask.contains(reason),
-            class if class.has_predicate() => PREDICATES.contains(reason),
             _ => ANTI_DEPENDENCIES.contains(reason),
         }
     }
@@ -135,12 +110,8 @@ impl CycleRule {
 /// Returns a shortest cycle of the most severe class in each subcomponent of `component`.
 pub(crate) fn find_cycles(component: &Component) -> Vec<FoundCycle> {
     let mut found: Vec<FoundCycle> = Vec::new();
-    let has_predicates = component.has_predicates();
     for family in [CycleFamily::Plain, CycleFamily::Process, CycleFamily::Realtime] {
-        find_item_cycles(component, family, &mut found);
-        if has_predicates {
-            find_predicate_cycles(component, family, &mut found);
-        }
+        find_in_family(component, family, &mut found);
     }
     found
 }
@@ -149,10 +120,9 @@ fn worst_rank(found: &[FoundCycle]) -> u32 {
     found.iter().map(|cycle| cycle.class.rank()).min().unwrap_or(u32::MAX)
 }
 
-/// Searches `component` for cycles without predicate anti-dependencies, using the ordering edges
-/// that `family` allows. Adds to `found` only those of a more severe class than any that it already
-/// contains.
-fn find_item_cycles(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
+/// Searches `component` for cycles, using the ordering edges that `family` allows. Adds to `found`
+/// only those of a more severe class than any that it already contains.
+fn find_in_family(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
     let worst = worst_rank(found);
     let wanted = |class: CycleClass| class.rank() < worst;
     let mut search = ComponentSearch::new(component);
@@ -163,23 +133,10 @@ fn find_item_cycles(component: &Component, family: CycleFamily, found: &mut Vec<
     }
     if wanted(CycleClass::GSingle) {
         let wants_fork = wanted(CycleClass::GNonadjacent);
-        search.find_without_adjacent(family, CycleClass::GSingle, wants_fork, found);
+        search.find_without_adjacent(family, wants_fork, found);
     }
     if wanted(CycleClass::G2Item) {
         search.find_in_projection(CycleRule::new(family, CycleClass::G2Item), found);
-    }
-}
-
-fn find_predicate_cycles(component: &Component, family: CycleFamily, found: &mut Vec<FoundCycle>) {
-    let is_wanted = |class: CycleClass, found: &[FoundCycle]| class.rank() < worst_rank(found);
-    let mut search = ComponentSearch::new(component);
-    let single = CycleClass::GSinglePredicate;
-    if is_wanted(single, found) {
-        let wants_fork = is_wanted(CycleClass::GNonadjacentPredicate, found);
-        search.find_without_adjacent(family, single, wants_fork, found);
-    }
-    if is_wanted(CycleClass::G2, found) {
-        search.find_in_projection(CycleRule::new(family, CycleClass::G2), found);
     }
 }
 
@@ -231,7 +188,7 @@ impl<'a> ComponentSearch<'a> {
             self.restrict_to(part.iter().map(|node| node * 2));
             let mut starts = start_edges(self.component, &part, &rule, |to| self.is_inside(to * 2));
             self.order(&part, &rule);
-            starts.retain(|start| rule.can_begin_forward() || self.order.is_back_edge(start));
+            starts.retain(|start| self.order.is_back_edge(start));
             if let Some(cycle) = self.shortest(&starts, &rule) {
                 found.push(cycle);
                 self.mark_covered(&part);
@@ -249,7 +206,7 @@ impl<'a> ComponentSearch<'a> {
         }
         let (part_of, part) = (&self.part_of, self.part);
         let inside = |node: u32| part_of[node as usize * 2] == part;
-        let mask = rule.mask.without(ANTI_DEPENDENCIES.with(PREDICATES));
+        let mask = rule.mask.without(ANTI_DEPENDENCIES);
         self.order.sort_topologically(self.component, nodes, mask, inside);
     }
 
@@ -260,21 +217,17 @@ impl<'a> ComponentSearch<'a> {
     }
 
     /// Searches for cycles in which no two anti-dependencies are adjacent, and adds them to
-    /// `found`. Each subcomponent is first searched for a cycle of class `single`, which has one
+    /// `found`. Each subcomponent is first searched for a cycle that has exactly one
     /// anti-dependency. If there is none and `wants_fork` is set, it is searched for a cycle with
     /// several.
     fn find_without_adjacent(
         &mut self,
         family: CycleFamily,
-        single: CycleClass,
         wants_fork: bool,
         found: &mut Vec<FoundCycle>,
     ) {
-        let fork = match single.has_predicate() {
-            true => CycleClass::GNonadjacentPredicate,
-            false => CycleClass::GNonadjacent,
-        };
-        let (single, fork) = (CycleRule::new(family, single), CycleRule::new(family, fork));
+        let [single, fork] = [CycleClass::GSingle, CycleClass::GNonadjacent]
+            .map(|class| CycleRule::new(family, class));
         let any = EdgeMask::new(&[EdgeReason::WriteWrite, EdgeReason::ReadWrite]);
         for part in components(&self.product(&fork), any) {
             let mut nodes: Vec<u32> = part.iter().map(|state| state / 2).collect();
@@ -296,8 +249,7 @@ impl<'a> ComponentSearch<'a> {
             let mut cycle = self.shortest(&back, &single);
             if cycle.is_none() && wants_fork {
                 self.restrict_to(part.iter().copied());
-                let starts = if fork.can_begin_forward() { &starts } else { &back };
-                cycle = self.shortest(starts, &fork);
+                cycle = self.shortest(&back, &fork);
             }
             if let Some(cycle) = cycle {
                 found.push(cycle);
@@ -360,26 +312,24 @@ pub(super) fn start_edges(
     starts
 }
 
-/// Returns whether the number, type and adjacency of the cycle's anti-dependencies match `class`.
+/// Returns whether the number and adjacency of the cycle's anti-dependencies match `class`.
 fn matches_class(edges: &[(u32, EdgeReason)], class: CycleClass) -> bool {
     let is_anti = |(_, reason): &(u32, EdgeReason)| reason.is_anti_dependency();
-    let has_predicate = edges.iter().any(|(_, reason)| PREDICATES.contains(*reason));
     let count = edges.iter().filter(|edge| is_anti(edge)).count();
     let successors = edges.iter().cycle().skip(1);
     let has_adjacent = edges.iter().zip(successors).any(|(a, b)| is_anti(a) && is_anti(b));
-    has_predicate == class.has_predicate()
-        && match class.rank() {
-            0 | 1 => count == 0,
-            2 => count == 1,
-            3 => count >= 2 && !has_adjacent,
-            _ => has_adjacent,
-        }
+    match class {
+        CycleClass::G0 | CycleClass::G1c => count == 0,
+        CycleClass::GSingle => count == 1,
+        CycleClass::GNonadjacent => count >= 2 && !has_adjacent,
+        CycleClass::G2Item => has_adjacent,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use EdgeReason::{PredicateReadWrite, Process, ReadWrite, Realtime, WriteRead, WriteWrite};
+    use EdgeReason::{Process, ReadWrite, Realtime, WriteRead, WriteWrite};
 
     fn names(edges: &[(u32, u32, EdgeReason)], operations: usize) -> Vec<String> {
         let mut list = EdgeList::default();
@@ -401,7 +351,7 @@ mod tests {
 
     #[test]
     fn each_cycle_class_is_distinguished() {
-        let cases: [(&[StartEdge], &str); 14] = [
+        let cases: [(&[StartEdge], &str); 10] = [
             (&[(0, 1, WriteWrite), (1, 0, WriteWrite)], "Plain G0 2"),
             (&[(0, 1, WriteWrite), (1, 0, WriteRead)], "Plain G1c 2"),
             (&[(0, 1, ReadWrite), (1, 2, WriteWrite), (2, 0, WriteRead)], "Plain GSingle 3"),
@@ -427,18 +377,6 @@ mod tests {
             (&[(0, 1, WriteWrite), (1, 0, Process)], "Process G0 2"),
             (&[(0, 1, ReadWrite), (1, 0, Process)], "Process GSingle 2"),
             (&[(0, 1, ReadWrite), (1, 2, ReadWrite), (2, 0, Process)], "Process G2Item 3"),
-            (&[(0, 1, PredicateReadWrite), (1, 0, WriteRead)], "Plain GSinglePredicate 2"),
-            (&[(0, 1, PredicateReadWrite), (1, 0, ReadWrite)], "Plain G2 2"),
-            (
-                &[
-                    (0, 1, ReadWrite),
-                    (1, 2, WriteRead),
-                    (2, 3, PredicateReadWrite),
-                    (3, 0, WriteRead),
-                ],
-                "Plain GNonadjacentPredicate 4",
-            ),
-            (&[(0, 1, PredicateReadWrite), (1, 0, Process)], "Process GSinglePredicate 2"),
         ];
         for (edges, expected) in cases {
             assert_eq!(names(edges, 4), [expected], "{edges:?}");
@@ -459,13 +397,5 @@ mod tests {
         ];
         assert_eq!(names(&edges, 4), ["Plain G1c 2"]);
         assert_eq!(names(&edges[..3], 2), ["Plain G2Item 2", "Process GSingle 2"]);
-        let skews = [(0, 1, ReadWrite), (1, 0, ReadWrite), (0, 1, PredicateReadWrite)];
-        assert_eq!(names(&skews, 2), ["Plain G2Item 2"]);
-        let phantom = [&skews[..], &[(1, 0, WriteRead)]].concat();
-        assert_eq!(names(&phantom, 2), ["Plain GSingle 2"]);
-        let phantom = [&skews[2..], &[(1, 0, WriteRead), (1, 0, ReadWrite)]].concat();
-        assert_eq!(names(&phantom, 2), ["Plain GSinglePredicate 2"]);
-        let both = [&skews[..2], &[(0, 2, PredicateReadWrite), (2, 0, WriteRead)]].concat();
-        assert_eq!(names(&both, 3), ["Plain G2Item 2", "Plain GSinglePredicate 2"]);
     }
 }

@@ -19,14 +19,12 @@
 //! from the longest one, is stored separately. In the list-append workload, each stray list is an
 //! anomaly.
 
-mod predicate;
 pub mod read;
 mod scalar;
 pub mod write;
 
 use std::ops::Range;
 
-pub use predicate::Predicate;
 pub use scalar::{Atom, SymbolTable};
 pub(crate) use scalar::{AtomHasher, DenseIndex, LookupMap};
 
@@ -50,9 +48,6 @@ pub enum Function {
     CompareAndSet,
     Add,
     Transfer,
-    Generate,
-    /// Declares the initial state, before all other operations.
-    Init,
 }
 
 /// One micro-operation, in the form that callers pass to and receive from a [`History`].
@@ -89,19 +84,6 @@ pub enum Step<'a> {
         key: Atom,
         amount: Atom,
     },
-    /// The generation of an ID that must be unique.
-    Generate {
-        value: Atom,
-    },
-    Delete {
-        key: Atom,
-    },
-    /// A predicate read. `rows` holds the `[key, value]` pairs returned, or `None` if the result is
-    /// unknown.
-    ReadWhere {
-        predicate: Predicate,
-        rows: Option<&'a [[Atom; 2]]>,
-    },
 }
 
 impl Step<'_> {
@@ -109,7 +91,6 @@ impl Step<'_> {
     fn without_result(self) -> Self {
         match self {
             Step::Read { key, .. } | Step::ReadList { key, .. } => Step::Read { key, value: None },
-            Step::ReadWhere { predicate, .. } => Step::ReadWhere { predicate, rows: None },
             other => other,
         }
     }
@@ -140,17 +121,6 @@ pub(crate) enum StepKind {
     Swap,
     Debit,
     Credit,
-    Generate,
-    Delete,
-    /// A predicate read. The value is an index into `History::predicate_reads`.
-    ReadWhere,
-}
-
-/// A predicate and the rows that a read with it returned (`None` if unknown).
-#[derive(Clone, Debug)]
-pub(crate) struct PredicateRead {
-    pub predicate: Predicate,
-    pub rows: Option<Box<[[Atom; 2]]>>,
 }
 
 /// The compact stored form of a [`Step`]. The meaning of `value` depends on `kind`.
@@ -209,7 +179,6 @@ pub struct History {
     /// For each key, the longest list read. Every `ReadPrefix` step of the key is a prefix of it.
     longest: Vec<Vec<Atom>>,
     stray_lists: Vec<Box<[Atom]>>,
-    predicate_reads: Vec<PredicateRead>,
     event_count: u32,
 }
 
@@ -335,9 +304,6 @@ impl History {
                 }
                 Step::Debit { key, amount } => self.push(key, StepKind::Debit, amount),
                 Step::Credit { key, amount } => self.push(key, StepKind::Credit, amount),
-                Step::Generate { value } => self.push(Atom::NIL, StepKind::Generate, value),
-                Step::Delete { key } => self.push(key, StepKind::Delete, Atom::NIL),
-                Step::ReadWhere { predicate, rows } => self.push_predicate_read(predicate, rows),
             }
         }
         assert!(self.steps.len() < u32::MAX as usize, "a history holds fewer than 2^32 steps");
@@ -362,17 +328,7 @@ impl History {
         self.steps.push(PackedStep { value: value as i64, key, kind });
     }
 
-    fn push_predicate_read(&mut self, predicate: Predicate, rows: Option<&[[Atom; 2]]>) {
-        for [key, _] in rows.unwrap_or_default() {
-            self.key_id(*key);
-        }
-        self.predicate_reads.push(PredicateRead { predicate, rows: rows.map(Into::into) });
-        let key = self.key_id(Atom::NIL);
-        let value = (self.predicate_reads.len() - 1) as i64;
-        self.steps.push(PackedStep { value, key, kind: StepKind::ReadWhere });
-    }
-
-    pub(crate) fn key_id(&mut self, key: Atom) -> KeyId {
+    fn key_id(&mut self, key: Atom) -> KeyId {
         let id = self.keys.index(key);
         if self.longest.len() <= id as usize {
             self.longest.push(Vec::new());
@@ -398,10 +354,6 @@ impl History {
 
     pub(crate) fn key_name(&self, key: KeyId) -> String {
         self.names.text(self.key_atom(key))
-    }
-
-    pub(crate) fn find_key(&self, key: Atom) -> Option<KeyId> {
-        self.keys.find(key).map(KeyId)
     }
 
     pub(crate) fn process_atom(&self, process: u32) -> Atom {
@@ -457,11 +409,6 @@ impl History {
         }
     }
 
-    /// Returns the predicate and result of a predicate read, or `None` for any other step.
-    pub(crate) fn predicate_read(&self, step: &PackedStep) -> Option<&PredicateRead> {
-        (step.kind == StepKind::ReadWhere).then(|| &self.predicate_reads[step.value as usize])
-    }
-
     /// Returns the outcome of an operation, which is `Info` if it has not completed.
     pub fn outcome(&self, id: OperationId) -> Outcome {
         self.operation(id).outcome
@@ -492,13 +439,6 @@ impl History {
                 StepKind::Swap => continue,
                 StepKind::Debit => Step::Debit { key, amount: value },
                 StepKind::Credit => Step::Credit { key, amount: value },
-                StepKind::Generate => Step::Generate { value },
-                StepKind::Delete => Step::Delete { key },
-                StepKind::ReadWhere => {
-                    let PredicateRead { predicate, rows } =
-                        &self.predicate_reads[step.value as usize];
-                    Step::ReadWhere { predicate: *predicate, rows: rows.as_deref() }
-                }
             });
         }
         steps
@@ -559,15 +499,6 @@ impl History {
             }
             Step::Debit { key, amount } => format!("debit {}{}", named(key), text(amount)),
             Step::Credit { key, amount } => format!("credit {}{}", named(key), text(amount)),
-            Step::Generate { value } => format!("generate {}", text(value)),
-            Step::Delete { key } => format!("delete {}", text(key)),
-            Step::ReadWhere { predicate, rows } => {
-                let condition = predicate.describe(&self.names);
-                let Some(rows) = rows else { return format!("read {condition}?") };
-                let rows: Vec<String> =
-                    rows.iter().map(|[key, value]| text(key) + " " + &text(value)).collect();
-                format!("read {condition} {{{}}}", rows.join(", "))
-            }
         }
     }
 

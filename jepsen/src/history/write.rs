@@ -6,7 +6,7 @@ use std::io::{BufWriter, Result, Write};
 use std::path::Path;
 
 use super::read::Format;
-use super::{Atom, Function, History, NEVER, OperationId, Outcome, Predicate, Step, SymbolTable};
+use super::{Atom, Function, History, NEVER, OperationId, Outcome, Step, SymbolTable};
 
 /// Writes all events of `history` to `sink` in order.
 ///
@@ -48,8 +48,6 @@ fn function_text(function: Function) -> &'static str {
         Function::CompareAndSet => "cas",
         Function::Add => "add",
         Function::Transfer => "transfer",
-        Function::Generate => "generate",
-        Function::Init => "init",
     }
 }
 
@@ -151,15 +149,7 @@ fn value_text(
             _ => dialect.nil.to_string(),
         },
         Function::Read => read_text(history, &steps, dialect),
-        Function::Generate if hide_results => dialect.nil.to_string(),
         Function::Transfer => transfer_text(history, &steps, dialect),
-        Function::Init => {
-            let pairs = steps.iter().filter_map(|step| match step {
-                Step::Write { key, value } => Some([*key, *value]),
-                _ => None,
-            });
-            map_text(history, pairs, dialect)
-        }
         _ => match steps.first() {
             Some(Step::CompareAndSet { key, old, new }) => {
                 let pair = join(vec![atom(*old), atom(*new)]);
@@ -169,7 +159,6 @@ fn value_text(
                 join(vec![atom(*key), atom(*value)])
             }
             Some(Step::Write { value, .. } | Step::Append { value, .. }) => atom(*value),
-            Some(Step::Generate { value }) => atom(*value),
             _ => dialect.nil.to_string(),
         },
     }
@@ -229,33 +218,9 @@ fn step_text(history: &History, step: &Step<'_>, hide_results: bool, dialect: &D
         Step::Read { key, .. } | Step::ReadList { key, .. } => ("r", key, dialect.nil.to_string()),
         Step::Append { key, value } => ("append", key, atom(*value)),
         Step::Write { key, value } => ("w", key, atom(*value)),
-        Step::Delete { key } => {
-            return format!("[{}{}{}]", (dialect.word)("delete"), dialect.separator, atom(*key));
-        }
-        Step::ReadWhere { predicate, rows } => {
-            let rows = match rows {
-                Some(rows) if !hide_results => map_text(history, rows.iter().copied(), dialect),
-                _ => dialect.nil.to_string(),
-            };
-            let parts = [(dialect.word)("rp"), predicate_text(history, *predicate, dialect), rows];
-            return format!("[{}]", parts.join(dialect.separator));
-        }
         other => unreachable!("{other:?} is not a transaction step"),
     };
     let parts = [(dialect.word)(verb), atom(*key), value];
-    format!("[{}]", parts.join(dialect.separator))
-}
-
-fn predicate_text(history: &History, predicate: Predicate, dialect: &Dialect) -> String {
-    let parts = match predicate {
-        Predicate::All => return (dialect.word)("true"),
-        Predicate::Equals(value) => {
-            vec![(dialect.word)("="), (dialect.atom)(&history.names, value)]
-        }
-        Predicate::Modulo { modulus, remainder } => {
-            vec![(dialect.word)("mod"), modulus.to_string(), remainder.to_string()]
-        }
-    };
     format!("[{}]", parts.join(dialect.separator))
 }
 
@@ -274,15 +239,11 @@ mod tests {
 {:process 0 :type :invoke :f :transfer :value {:from 0 :to 1 :amount 5}}
 {:process 0 :type :fail :f :transfer :value {:from 0 :to 1 :amount 5}}
 {:process 0 :type :invoke :f :read :value nil} {:process 0 :type :ok :f :read :value {0 1, 1 2}}
-{:process 0 :type :invoke :f :generate :value nil} {:process 0 :type :ok :f :generate :value 77}
 {:process 0 :type :invoke :f :read :value [7 nil]} {:process 0 :type :ok :f :read :value [7 4]}
 {:process 0 :type :invoke :f :add :value 3} {:process 0 :type :ok :f :add :value 3}
 {:process 0 :type :invoke :f :read :value nil} {:process 0 :type :ok :f :read :value #{3}}
 {:process 0 :type :invoke :f :read :value nil} {:process 0 :type :ok :f :read :value {}}
 {:process 2 :type :invoke :f :txn :value [[:w 1 2]]}
-{:process 3 :type :invoke :f :init :value {:x 1, 2 3}} {:process 3 :type :ok :f :init :value {:x 1, 2 3}}
-{:process 3 :type :invoke :f :txn :value [[:delete 2] [:rp :true nil] [:rp [:= :v] nil] [:rp [:mod 2 1] nil]]}
-{:process 3 :type :ok :f :txn :value [[:delete 2] [:rp :true {:x 1, 3 4}] [:rp [:= :v] {}] [:rp [:mod 2 1] {}]]}
 "#;
         let history = read_history(text.as_bytes(), Format::Edn).unwrap();
         let describe = |history: &History| {

@@ -81,17 +81,3 @@ fn bank_checker_finds_wrong_totals_and_negative_balances() {
     assert_eq!(bank(&overdrawn, &any), ["negative-balance"]);
     assert!(bank(&overdrawn, &BankOptions { allow_negative: true, ..any }).is_empty());
 }
-
-#[test]
-fn ids_are_unique() {
-    let generate = |id: &str| format!("0 invoke generate nil\n0 ok generate {id}\n");
-    let ids = |text: &str| {
-        check_with_statistics(&history(text), |history| {
-            check_unique_ids(history, &CheckOptions::default())
-        })
-        .names()
-    };
-    let two = generate("1") + &generate("2") + "0 invoke generate nil\n0 info generate 1\n";
-    assert!(ids(&two).is_empty());
-    assert_eq!(ids(&(two + &generate("1"))), ["duplicate-id"]);
-}

@@ -11,7 +11,6 @@ const ALL: EdgeMask = EdgeMask::new(&[
     EdgeReason::WriteWrite,
     EdgeReason::WriteRead,
     EdgeReason::ReadWrite,
-    EdgeReason::PredicateReadWrite,
     EdgeReason::Realtime,
 ]);
 

@@ -13,35 +13,16 @@ pub enum CycleClass {
     G1c,
     /// Exactly one anti-dependency, as in read skew.
     GSingle,
-    /// Exactly one anti-dependency, which is a predicate anti-dependency.
-    GSinglePredicate,
     /// Several anti-dependencies of which no two are adjacent, as in a long fork.
     GNonadjacent,
-    /// Like `GNonadjacent`, with at least one predicate anti-dependency.
-    GNonadjacentPredicate,
     /// Adjacent anti-dependencies, all on individual items, as in write skew.
     G2Item,
-    /// Like `G2Item`, with at least one predicate anti-dependency.
-    G2,
 }
 
 impl CycleClass {
-    /// Returns whether cycles of this class contain a predicate anti-dependency.
-    pub(crate) fn has_predicate(self) -> bool {
-        use CycleClass::{G2, GNonadjacentPredicate, GSinglePredicate};
-        matches!(self, GSinglePredicate | GNonadjacentPredicate | G2)
-    }
-
-    /// Returns the severity rank, where 0 is the most severe. The item and predicate forms of a
-    /// class have the same rank.
+    /// Returns the severity rank, where 0 is the most severe.
     pub(crate) fn rank(self) -> u32 {
-        match self {
-            CycleClass::G0 => 0,
-            CycleClass::G1c => 1,
-            CycleClass::GSingle | CycleClass::GSinglePredicate => 2,
-            CycleClass::GNonadjacent | CycleClass::GNonadjacentPredicate => 3,
-            CycleClass::G2Item | CycleClass::G2 => 4,
-        }
+        self as u32
     }
 }
 
@@ -61,8 +42,6 @@ pub enum CycleFamily {
 pub enum AnomalyKind {
     /// A read returned a list or set with a duplicate element.
     DuplicateElements,
-    /// The inferred version order of a key contains a cycle.
-    CyclicVersions,
     /// Two reads of a list disagree: neither is a prefix of the other.
     IncompatibleOrder,
     /// A read returned a value that was never written.
@@ -79,10 +58,6 @@ pub enum AnomalyKind {
     Internal,
     /// Several transactions read the same version of a key and then modified it.
     LostUpdate,
-    /// Two reads observed two writes in opposite orders.
-    LongFork,
-    /// A predicate read omitted a key although all of the key's versions match.
-    PredicateReadMiss,
     Cycle(CycleFamily, CycleClass),
     /// The operations on a register have no linearization.
     Nonlinearizable,
@@ -93,8 +68,6 @@ pub enum AnomalyKind {
     /// The balances in a bank read do not add up to the expected total.
     WrongTotal,
     NegativeBalance,
-    /// The same ID was generated more than once.
-    DuplicateId,
 }
 
 impl AnomalyKind {
@@ -105,7 +78,6 @@ impl AnomalyKind {
         use CycleFamily::{Plain, Process, Realtime};
         match self {
             Kind::DuplicateElements => "duplicate-elements",
-            Kind::CyclicVersions => "cyclic-versions",
             Kind::IncompatibleOrder => "incompatible-order",
             Kind::GarbageRead => "garbage-read",
             Kind::DirtyUpdate => "dirty-update",
@@ -114,40 +86,26 @@ impl AnomalyKind {
             Kind::FutureRead => "future-read",
             Kind::Internal => "internal",
             Kind::LostUpdate => "lost-update",
-            Kind::LongFork => "long-fork",
-            Kind::PredicateReadMiss => "predicate-read-miss",
             Kind::Cycle(Plain, Class::G0) => "G0",
             Kind::Cycle(Plain, Class::G1c) => "G1c",
             Kind::Cycle(Plain, Class::GSingle) => "G-single",
-            Kind::Cycle(Plain, Class::GSinglePredicate) => "G-single-predicate",
             Kind::Cycle(Plain, Class::GNonadjacent) => "G-nonadjacent",
-            Kind::Cycle(Plain, Class::GNonadjacentPredicate) => "G-nonadjacent-predicate",
             Kind::Cycle(Plain, Class::G2Item) => "G2-item",
-            Kind::Cycle(Plain, Class::G2) => "G2",
             Kind::Cycle(Process, Class::G0) => "G0-process",
             Kind::Cycle(Process, Class::G1c) => "G1c-process",
             Kind::Cycle(Process, Class::GSingle) => "G-single-process",
-            Kind::Cycle(Process, Class::GSinglePredicate) => "G-single-predicate-process",
             Kind::Cycle(Process, Class::GNonadjacent) => "G-nonadjacent-process",
-            Kind::Cycle(Process, Class::GNonadjacentPredicate) => "G-nonadjacent-predicate-process",
             Kind::Cycle(Process, Class::G2Item) => "G2-item-process",
-            Kind::Cycle(Process, Class::G2) => "G2-process",
             Kind::Cycle(Realtime, Class::G0) => "G0-realtime",
             Kind::Cycle(Realtime, Class::G1c) => "G1c-realtime",
             Kind::Cycle(Realtime, Class::GSingle) => "G-single-realtime",
-            Kind::Cycle(Realtime, Class::GSinglePredicate) => "G-single-predicate-realtime",
             Kind::Cycle(Realtime, Class::GNonadjacent) => "G-nonadjacent-realtime",
-            Kind::Cycle(Realtime, Class::GNonadjacentPredicate) => {
-                "G-nonadjacent-predicate-realtime"
-            }
             Kind::Cycle(Realtime, Class::G2Item) => "G2-item-realtime",
-            Kind::Cycle(Realtime, Class::G2) => "G2-realtime",
             Kind::Nonlinearizable => "nonlinearizable",
             Kind::LostElement => "lost-element",
             Kind::UnexpectedElement => "unexpected-element",
             Kind::WrongTotal => "wrong-total",
             Kind::NegativeBalance => "negative-balance",
-            Kind::DuplicateId => "duplicate-id",
         }
     }
 
@@ -157,7 +115,6 @@ impl AnomalyKind {
         use CycleClass as Class;
         match self {
             Kind::DuplicateElements => "a read returned a duplicate element",
-            Kind::CyclicVersions => "the versions of a key cannot be ordered",
             Kind::IncompatibleOrder => "two reads of a list, neither a prefix of the other",
             Kind::GarbageRead => "a read returned a value that was never written",
             Kind::DirtyUpdate => "a committed write was based on an aborted write",
@@ -166,26 +123,16 @@ impl AnomalyKind {
             Kind::FutureRead => "a transaction read its own later write",
             Kind::Internal => "a transaction contradicts its own reads or writes",
             Kind::LostUpdate => "several transactions changed the same version of a key",
-            Kind::PredicateReadMiss => "a predicate read missed a key that always matches",
-            Kind::LongFork => "two reads saw two independent writes in opposite orders",
             Kind::Cycle(_, Class::G0) => "a cycle of write dependencies",
             Kind::Cycle(_, Class::G1c) => "a cycle of write and read dependencies",
             Kind::Cycle(_, Class::GSingle) => "a cycle with one anti-dependency",
-            Kind::Cycle(_, Class::GSinglePredicate) => "a cycle with one predicate anti-dependency",
-            Kind::Cycle(_, Class::GNonadjacentPredicate) => {
-                "a cycle with nonadjacent anti-dependencies, at least one on a predicate"
-            }
             Kind::Cycle(_, Class::GNonadjacent) => "a cycle with nonadjacent anti-dependencies",
             Kind::Cycle(_, Class::G2Item) => "a cycle with adjacent anti-dependencies",
-            Kind::Cycle(_, Class::G2) => {
-                "a cycle with adjacent anti-dependencies, at least one on a predicate"
-            }
             Kind::Nonlinearizable => "no order of the operations explains their results",
             Kind::LostElement => "an added element is missing from a later read",
             Kind::UnexpectedElement => "a read returned an element that was not added",
             Kind::WrongTotal => "the balances do not add up",
             Kind::NegativeBalance => "an account is overdrawn",
-            Kind::DuplicateId => "an ID was generated more than once",
         }
     }
 }
@@ -200,9 +147,6 @@ pub enum EdgeReason {
     WriteRead,
     /// Anti-dependency (rw): the target overwrote a version that the source read.
     ReadWrite,
-    /// Predicate anti-dependency (rwp): the target changed the set of keys that match the source's
-    /// predicate.
-    PredicateReadWrite,
     /// The same process ran the source and then the target.
     Process,
     /// The source completed before the target was invoked.
@@ -210,9 +154,9 @@ pub enum EdgeReason {
 }
 
 impl EdgeReason {
-    /// Returns whether this is an item or predicate anti-dependency.
+    /// Returns whether this is an anti-dependency.
     pub fn is_anti_dependency(self) -> bool {
-        matches!(self, EdgeReason::ReadWrite | EdgeReason::PredicateReadWrite)
+        self == EdgeReason::ReadWrite
     }
 
     pub fn name(self) -> &'static str {
@@ -220,7 +164,6 @@ impl EdgeReason {
             EdgeReason::WriteWrite => "ww",
             EdgeReason::WriteRead => "wr",
             EdgeReason::ReadWrite => "rw",
-            EdgeReason::PredicateReadWrite => "rwp",
             EdgeReason::Process => "process",
             EdgeReason::Realtime => "realtime",
         }

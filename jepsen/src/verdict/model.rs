@@ -141,7 +141,7 @@ impl Model {
 fn weakest_forbidding(kind: AnomalyKind) -> &'static [Model] {
     use AnomalyKind as Kind;
     match kind {
-        Kind::DuplicateElements | Kind::CyclicVersions => &[M::ReadUncommitted],
+        Kind::DuplicateElements => &[M::ReadUncommitted],
         Kind::IncompatibleOrder
         | Kind::GarbageRead
         | Kind::DirtyUpdate
@@ -150,15 +150,12 @@ fn weakest_forbidding(kind: AnomalyKind) -> &'static [Model] {
         | Kind::FutureRead => &[M::ReadCommitted],
         Kind::Internal => &[M::ReadAtomic, M::RepeatableRead],
         Kind::LostUpdate => &[M::CursorStability],
-        Kind::LongFork => &[M::SnapshotIsolation, M::RepeatableRead],
-        Kind::PredicateReadMiss => &[M::Serializable],
         Kind::Cycle(family, class) => weakest_forbidding_cycle(family, class),
         Kind::Nonlinearizable => &[M::Linearizable],
         Kind::LostElement
         | Kind::UnexpectedElement
         | Kind::WrongTotal
-        | Kind::NegativeBalance
-        | Kind::DuplicateId => &[],
+        | Kind::NegativeBalance => &[],
     }
 }
 
@@ -168,17 +165,14 @@ fn weakest_forbidding_cycle(family: CycleFamily, class: CycleClass) -> &'static 
         (CycleFamily::Plain, Class::G0) => &[M::ReadUncommitted],
         (CycleFamily::Plain, Class::G1c) => &[M::ReadCommitted],
         (CycleFamily::Plain, Class::GSingle) => &[M::ConsistentView, M::RepeatableRead],
-        (CycleFamily::Plain, Class::GSinglePredicate) => &[M::ConsistentView],
-        (CycleFamily::Plain, Class::GNonadjacentPredicate) => &[M::SnapshotIsolation],
         (CycleFamily::Plain, Class::GNonadjacent) => &[M::SnapshotIsolation, M::RepeatableRead],
         (CycleFamily::Plain, Class::G2Item) => &[M::RepeatableRead],
-        (CycleFamily::Plain, Class::G2) => &[M::Serializable],
         (CycleFamily::Process, Class::G0) => &[M::StrongSessionReadUncommitted],
         (CycleFamily::Process, Class::G1c) => &[M::StrongSessionReadCommitted],
-        (CycleFamily::Process, Class::G2Item | Class::G2) => &[M::StrongSessionSerializable],
+        (CycleFamily::Process, Class::G2Item) => &[M::StrongSessionSerializable],
         (CycleFamily::Realtime, Class::G0) => &[M::StrongReadUncommitted],
         (CycleFamily::Realtime, Class::G1c) => &[M::StrongReadCommitted],
-        (CycleFamily::Realtime, Class::G2Item | Class::G2) => &[M::StrictSerializable],
+        (CycleFamily::Realtime, Class::G2Item) => &[M::StrictSerializable],
         (CycleFamily::Process, _) => &[M::StrongSessionSnapshotIsolation],
         (CycleFamily::Realtime, _) => &[M::StrongSnapshotIsolation],
     }
@@ -228,7 +222,7 @@ mod tests {
             assert_eq!(Model::from_name(model.name()), Some(model));
         }
         for family in [CycleFamily::Plain, CycleFamily::Process, CycleFamily::Realtime] {
-            for class in [CycleClass::G0, CycleClass::G2] {
+            for class in [CycleClass::G0, CycleClass::G2Item] {
                 assert!(M::StrictSerializable.forbids(AnomalyKind::Cycle(family, class)));
             }
         }

@@ -3,13 +3,8 @@
 //!
 //! Set `JEPSEN_HISTORIES` to change the number of histories from the default of 100,000.
 
-use std::collections::BTreeMap;
-
-use basalt_jepsen::history::{Atom, History, OperationId, Outcome, Predicate};
-use basalt_jepsen::{
-    CheckError, CheckOptions, Model, Verdict, check_closed_predicate, check_list_append,
-    check_rw_register,
-};
+use basalt_jepsen::history::{Atom, OperationId, Outcome};
+use basalt_jepsen::{CheckOptions, Model, check_list_append};
 
 use crate::handwritten::{OperationSpec, OwnedStep, record};
 
@@ -176,16 +171,13 @@ fn has_serial_order(
 fn apply(specs: &OperationSpec, state: &mut [Vec<Atom>]) -> bool {
     let position = |key: &Atom| key.as_integer().unwrap() as usize;
     specs.steps.iter().all(|step| match step {
-        OwnedStep::Append(key, value) | OwnedStep::Write(key, value) => {
+        OwnedStep::Append(key, value) => {
             state[position(key)].push(*value);
             true
         }
         // The reads of an operation that did not succeed have no results to check.
         _ if specs.outcome != Outcome::Ok => true,
         OwnedStep::ReadList(key, list) => state[position(key)] == *list,
-        OwnedStep::Read(key, Some(value)) => {
-            state[position(key)].last().copied().unwrap_or(Atom::NIL) == *value
-        }
         _ => true,
     })
 }
@@ -233,14 +225,14 @@ fn list_append_agrees_with_every_serial_order() {
     assert!(serializable.iter().chain(&strict).all(|&n| n > enough), "{serializable:?} {strict:?}");
 }
 
-type Check = fn(&History, &CheckOptions) -> Result<Verdict, CheckError>;
-
-/// Asserts that `check` finds no anomaly in a strictly serializable history, and no serializability
-/// violation in a serializable one.
-fn assert_no_false_positives(check: Check, histories: impl Iterator<Item = Vec<OperationSpec>>) {
-    let (mut clean, mut found, mut count) = (0u64, 0u64, 0);
-    for (number, specs) in histories.enumerate() {
-        let verdict = check(&record(&specs), &CheckOptions::default()).unwrap();
+/// Checks that the list-append checker reports no false anomalies in histories with unknown
+/// outcomes and unread appends. It may miss real ones, because part of the version order is hidden.
+#[test]
+fn unknown_outcomes_and_unread_appends_cause_no_false_positives() {
+    let (mut clean, mut found, count) = (0u64, 0u64, history_count() / 2);
+    for number in 0..count {
+        let specs = random_unknown_lists(&mut TestRng(number));
+        let verdict = check_list_append(&record(&specs), &CheckOptions::default()).unwrap();
         let all = (1 << specs.len()) - 1;
         let order = |realtime| {
             has_serial_order(&specs, &mut vec![Vec::new(); KEYS as usize], all, realtime)
@@ -253,44 +245,8 @@ fn assert_no_false_positives(check: Check, histories: impl Iterator<Item = Vec<O
             assert!(serializable, "seed {number}\n{}\n{verdict}", describe(&specs));
         }
         found += u64::from(!verdict.is_clean());
-        count += 1;
     }
     assert!(clean > count / 20 && found > count / 20, "{clean} clean, {found} found");
-}
-
-/// Checks that the list-append checker reports no false anomalies in histories with unknown
-/// outcomes and unread appends. It may miss real ones, because part of the version order is hidden.
-#[test]
-fn unknown_outcomes_and_unread_appends_cause_no_false_positives() {
-    let count = history_count() / 2;
-    let all = (0..count).map(|seed| random_unknown_lists(&mut TestRng(seed)));
-    assert_no_false_positives(check_list_append, all);
-}
-
-/// Checks that the register checker reports no false anomalies. It may miss real ones, because
-/// registers reveal only part of the version order.
-#[test]
-fn rw_register_has_no_false_positives() {
-    let count = history_count() / 4;
-    let all = (0..count).map(|seed| {
-        let rng = &mut TestRng(seed);
-        let mut specs = match seed % 2 {
-            0 => random_lists(rng),
-            _ => random_unknown_lists(rng),
-        };
-        for step in specs.iter_mut().flat_map(|operation| &mut operation.steps) {
-            let changed = match &*step {
-                OwnedStep::Append(key, value) => OwnedStep::Write(*key, *value),
-                OwnedStep::ReadList(key, list) => {
-                    OwnedStep::Read(*key, Some(list.last().copied().unwrap_or(Atom::NIL)))
-                }
-                other => other.clone(),
-            };
-            *step = changed;
-        }
-        specs
-    });
-    assert_no_false_positives(check_rw_register, all);
 }
 
 /// Returns whether `log`, a partial commit order of indexes into `specs`, can be completed so that
@@ -361,148 +317,4 @@ fn list_append_agrees_with_every_order_of_snapshots() {
         agreed[usize::from(exists)] += 1;
     }
     assert!(agreed.iter().all(|&n| n > count / 20), "{agreed:?}");
-}
-
-type Rows = BTreeMap<Atom, Atom>;
-
-/// Returns an initial state and random transactions that read keys and change each at most once.
-/// Each transaction reads from one of the three most recent states.
-fn random_predicates(rng: &mut TestRng) -> Vec<OperationSpec> {
-    let keys: Vec<Atom> = (0..3).map(Atom::from).collect();
-    let is_present: Vec<bool> = keys.iter().map(|_| rng.below(2) == 0).collect();
-    let init: Vec<OwnedStep> = keys
-        .iter()
-        .zip(&is_present)
-        .filter(|(_, is_present)| **is_present)
-        .map(|(key, _)| OwnedStep::Init(*key, Atom::from(rng.below(2) as i64)))
-        .collect();
-    let mut state = Rows::new();
-    let mut specs = Vec::new();
-    let operation = |process, begin, end, steps| {
-        let outcome = Outcome::Ok;
-        OperationSpec { process, begin, end: Some(end), outcome, steps }
-    };
-    if !init.is_empty() {
-        apply_changes(&init, &mut state);
-        specs.push(operation(99, -2, -1, init));
-    }
-    let mut unchanged = keys.clone();
-    let mut states = vec![state.clone()];
-    for process in 0..2 + rng.below(3) {
-        let snapshot =
-            states[states.len() - 1 - rng.below(states.len().min(3) as u64) as usize].clone();
-        let mut seen = snapshot;
-        let mut steps = Vec::new();
-        for _ in 0..1 + rng.below(3) {
-            let step = match rng.below(3) {
-                0 if !unchanged.is_empty() => {
-                    let key = unchanged.remove(rng.below(unchanged.len() as u64) as usize);
-                    match state.contains_key(&key) && rng.below(2) == 0 {
-                        true => OwnedStep::Delete(key),
-                        false => OwnedStep::Write(key, Atom::from(2 + rng.below(2) as i64)),
-                    }
-                }
-                1 => {
-                    let key = keys[rng.below(3) as usize];
-                    OwnedStep::Read(key, Some(seen.get(&key).copied().unwrap_or(Atom::NIL)))
-                }
-                _ => {
-                    let remainder = rng.below(2) as i64;
-                    let predicate = match rng.below(3) {
-                        0 => Predicate::All,
-                        1 => Predicate::Equals(Atom::from(rng.below(4) as i64)),
-                        _ => Predicate::Modulo { modulus: 2, remainder },
-                    };
-                    OwnedStep::ReadWhere(predicate, matching(predicate, &seen))
-                }
-            };
-            apply_changes(std::slice::from_ref(&step), &mut seen);
-            apply_changes(std::slice::from_ref(&step), &mut state);
-            steps.push(step);
-        }
-        states.push(state.clone());
-        let begin = rng.below(6) as i64;
-        specs.push(operation(process as i64, begin, begin + rng.below(6) as i64, steps));
-    }
-    specs
-}
-
-fn apply_changes(steps: &[OwnedStep], state: &mut Rows) {
-    for step in steps {
-        match step {
-            OwnedStep::Write(key, value) | OwnedStep::Init(key, value) => {
-                state.insert(*key, *value);
-            }
-            OwnedStep::Delete(key) => {
-                state.remove(key);
-            }
-            _ => {}
-        }
-    }
-}
-
-fn matching(predicate: Predicate, state: &Rows) -> Vec<[Atom; 2]> {
-    let is_match = |(_, value): &(&Atom, &Atom)| predicate.matches(**value);
-    state.iter().filter(is_match).map(|(key, value)| [*key, *value]).collect()
-}
-
-/// Returns whether some serial order of the operations in the bit set `left`, starting from
-/// `state`, explains every read.
-fn has_predicate_order(specs: &[OperationSpec], state: &Rows, left: u32, realtime: bool) -> bool {
-    let remaining = || (0..specs.len()).filter(|index| left >> index & 1 == 1);
-    left == 0
-        || remaining().any(|index| {
-            let is_late =
-                |other: usize| specs[other].end.is_some_and(|end| end < specs[index].begin);
-            if realtime && remaining().any(is_late) {
-                return false;
-            }
-            let mut state = state.clone();
-            let explains = specs[index].steps.iter().all(|step| {
-                apply_changes(std::slice::from_ref(step), &mut state);
-                match step {
-                    OwnedStep::Read(key, Some(value)) => {
-                        state.get(key).copied().unwrap_or(Atom::NIL) == *value
-                    }
-                    OwnedStep::ReadWhere(predicate, rows) => matching(*predicate, &state) == *rows,
-                    _ => true,
-                }
-            });
-            explains && has_predicate_order(specs, &state, left & !(1 << index), realtime)
-        })
-}
-
-/// Checks that the predicate checker reports no false anomalies. It may miss real ones, because the
-/// versions that a predicate read did not return are only partly known.
-#[test]
-fn closed_predicate_has_no_false_positives() {
-    let (mut clean, mut found, mut missed) = (0u64, 0u64, 0u64);
-    let count = history_count() / 4;
-    for seed in 0..count {
-        let specs = random_predicates(&mut TestRng(seed));
-        let verdict = check_closed_predicate(&record(&specs), &CheckOptions::default()).unwrap();
-        let (first, state) = match specs[0].steps[0] {
-            OwnedStep::Init(..) => {
-                let mut state = Rows::new();
-                apply_changes(&specs[0].steps, &mut state);
-                (1, state)
-            }
-            _ => (0, Rows::new()),
-        };
-        let rest = &specs[first..];
-        let order = |realtime| has_predicate_order(rest, &state, (1 << rest.len()) - 1, realtime);
-        if order(true) {
-            assert!(verdict.is_clean(), "seed {seed}\n{}\n{verdict}", describe(&specs));
-            clean += 1;
-        } else if order(false) {
-            let serializable = verdict.satisfies(Model::Serializable);
-            assert!(serializable, "seed {seed}\n{}\n{verdict}", describe(&specs));
-        } else if verdict.satisfies(Model::Serializable) {
-            missed += 1;
-        } else {
-            found += 1;
-        }
-    }
-    assert!(clean > count / 20 && found > count / 20, "{clean} clean, {found} found");
-    assert!(missed < found, "{missed} missed, {found} found");
 }

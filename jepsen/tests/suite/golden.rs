@@ -6,10 +6,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 use basalt_jepsen::history::History;
-use basalt_jepsen::{
-    CheckError, CheckOptions, Verdict, check_closed_predicate, check_list_append, check_long_fork,
-    check_register, check_rw_register, render,
-};
+use basalt_jepsen::{CheckError, CheckOptions, Verdict, check_list_append, check_register, render};
 
 use crate::handwritten::{parse, record};
 
@@ -108,11 +105,8 @@ fn compare(path: &Path, actual: &str) {
 
 #[test]
 fn golden_cases_produce_expected_anomalies() {
-    let files: [(&str, Check); 5] = [
+    let files: [(&str, Check); 2] = [
         ("list-append", check_list_append),
-        ("rw-register", check_rw_register),
-        ("closed-predicate", check_closed_predicate),
-        ("long-fork", check_long_fork),
         ("register", check_register),
     ];
     let mut count = 0;
@@ -124,17 +118,13 @@ fn golden_cases_produce_expected_anomalies() {
     }
     assert!(count >= 60, "{count} cases");
     let named = "duplicate-elements incompatible-order internal G1a G1b dirty-update lost-update \
-                 future-read cyclic-versions garbage-read long-fork nonlinearizable \
-                 predicate-read-miss";
+                 future-read garbage-read nonlinearizable";
     let cyclic = [
         "G0",
         "G1c",
         "G-single",
-        "G-single-predicate",
         "G-nonadjacent",
-        "G-nonadjacent-predicate",
         "G2-item",
-        "G2",
     ];
     let forms = cyclic
         .iter()

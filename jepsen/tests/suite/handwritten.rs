@@ -1,8 +1,8 @@
 //! Handwritten histories, with one operation per line: `process begin-end outcome steps`.
 
-use basalt_jepsen::history::{Atom, Function, History, OperationId, Outcome, Predicate, Step};
+use basalt_jepsen::history::{Atom, Function, History, OperationId, Outcome, Step};
 
-/// A [`Step`] that owns its list or rows.
+/// A [`Step`] that owns its list.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OwnedStep {
     Append(Atom, Atom),
@@ -10,23 +10,13 @@ pub enum OwnedStep {
     Swap(Atom, Atom, Atom),
     Read(Atom, Option<Atom>),
     ReadList(Atom, Vec<Atom>),
-    /// A write in the `:init` operation, which declares the initial state.
-    Init(Atom, Atom),
-    Delete(Atom),
-    ReadWhere(Predicate, Vec<[Atom; 2]>),
 }
 
 impl OwnedStep {
     pub fn borrowed(&self) -> Step<'_> {
         match self {
             OwnedStep::Append(key, value) => Step::Append { key: *key, value: *value },
-            OwnedStep::Write(key, value) | OwnedStep::Init(key, value) => {
-                Step::Write { key: *key, value: *value }
-            }
-            OwnedStep::Delete(key) => Step::Delete { key: *key },
-            OwnedStep::ReadWhere(predicate, rows) => {
-                Step::ReadWhere { predicate: *predicate, rows: Some(rows) }
-            }
+            OwnedStep::Write(key, value) => Step::Write { key: *key, value: *value },
             OwnedStep::Swap(key, old, new) => {
                 Step::CompareAndSet { key: *key, old: *old, new: *new }
             }
@@ -40,9 +30,6 @@ impl OwnedStep {
         match self {
             OwnedStep::Read(key, _) | OwnedStep::ReadList(key, _) => {
                 Step::Read { key: *key, value: None }
-            }
-            OwnedStep::ReadWhere(predicate, _) => {
-                Step::ReadWhere { predicate: *predicate, rows: None }
             }
             _ => self.borrowed(),
         }
@@ -80,11 +67,7 @@ pub fn record(specs: &[OperationSpec]) -> History {
         } else {
             let steps: Vec<Step<'_>> = operation.steps.iter().map(OwnedStep::invoked).collect();
             let process = Atom::from(operation.process);
-            let function = match operation.steps[0] {
-                OwnedStep::Init(..) => Function::Init,
-                _ => Function::Transaction,
-            };
-            ids[index] = Some(history.invoke(process, time, function, &steps));
+            ids[index] = Some(history.invoke(process, time, Function::Transaction, &steps));
         }
     }
     history
@@ -115,17 +98,6 @@ pub fn parse(line: &str) -> OperationSpec {
 
 fn parse_step(text: &str) -> OwnedStep {
     let (verb, rest) = text.split_once(' ').expect("a step");
-    let key = |text: &str| Atom::from(i64::from(text.as_bytes()[0]));
-    match verb {
-        "delete" => return OwnedStep::Delete(key(rest)),
-        "rp" => {
-            let (predicate, rows) = rest.split_once(' ').expect("a predicate and rows");
-            let rows = rows.trim_matches(['{', '}']).split_whitespace().collect::<Vec<_>>();
-            let rows = rows.chunks(2).map(|row| [key(row[0]), Atom::from(number(row[1]))]);
-            return OwnedStep::ReadWhere(parse_predicate(predicate), rows.collect());
-        }
-        _ => {}
-    }
     let (key, value) = rest.split_once(' ').expect("a key and a value");
     let key = Atom::from(i64::from(key.as_bytes()[0]));
     let number = |text: &str| match text {
@@ -134,7 +106,6 @@ fn parse_step(text: &str) -> OwnedStep {
     };
     match (verb, value.strip_prefix('[')) {
         ("append", _) => OwnedStep::Append(key, number(value)),
-        ("init", _) => OwnedStep::Init(key, number(value)),
         ("w", _) => OwnedStep::Write(key, number(value)),
         ("cas", _) => {
             let (old, new) = value.split_once(' ').expect("old and new");
@@ -152,17 +123,4 @@ fn parse_step(text: &str) -> OwnedStep {
 
 fn number(text: &str) -> i64 {
     text.parse().unwrap_or_else(|_| panic!("invalid number {text}"))
-}
-
-/// Parses a predicate written as `all`, `=1` or `mod2=1`.
-fn parse_predicate(text: &str) -> Predicate {
-    match text.split_once('=') {
-        None if text == "all" => Predicate::All,
-        Some(("", value)) => Predicate::Equals(Atom::from(number(value))),
-        Some((modulus, remainder)) => {
-            let modulus = number(modulus.trim_start_matches("mod"));
-            Predicate::Modulo { modulus, remainder: number(remainder) }
-        }
-        None => panic!("invalid predicate {text}"),
-    }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use basalt_jepsen::generator::{Engine, GeneratorOptions, Workload, generate};
+use basalt_jepsen::generator::{Engine, GeneratorOptions, generate};
 use basalt_jepsen::history::read::{Format, read_history};
 use basalt_jepsen::history::write::write_history;
 use basalt_jepsen::history::{Atom, Function, History, OperationId, Step};
-use basalt_jepsen::{CheckOptions, check_list_append, check_rw_register};
+use basalt_jepsen::{CheckOptions, check_list_append};
 
 /// Serializes a history as EDN, applies `change` to each line, and parses the result.
 fn rewritten(history: &History, change: impl Fn(&str) -> String) -> History {
@@ -17,35 +17,24 @@ fn rewritten(history: &History, change: impl Fn(&str) -> String) -> History {
     read_history(changed.join("\n").as_bytes(), Format::Edn).unwrap()
 }
 
-fn counts(history: &History, workload: Workload, threads: usize) -> Vec<(String, usize)> {
+fn counts(history: &History, threads: usize) -> Vec<(String, usize)> {
     let options = CheckOptions { threads, examples_max: 1 };
-    let verdict = match workload {
-        Workload::ListAppend => check_list_append(history, &options),
-        _ => check_rw_register(history, &options),
-    };
-    let verdict = verdict.unwrap();
+    let verdict = check_list_append(history, &options).unwrap();
     verdict.counts.iter().map(|(kind, count)| (kind.name().to_string(), *count)).collect()
 }
 
-fn each_history(run: impl Fn(&History, Workload, &str)) {
+fn each_history(run: impl Fn(&History, &str)) {
     for engine in Engine::ALL {
-        for workload in [Workload::ListAppend, Workload::RwRegister] {
-            for seed in 0..3 {
-                let options = GeneratorOptions {
-                    workload,
-                    seed,
-                    operations: 400,
-                    ..GeneratorOptions::new(engine)
-                };
-                run(&generate(&options), workload, &format!("{} {seed}", engine.name()));
-            }
+        for seed in 0..3 {
+            let options = GeneratorOptions { seed, operations: 400, ..GeneratorOptions::new(engine) };
+            run(&generate(&options), &format!("{} {seed}", engine.name()));
         }
     }
 }
 
 #[test]
 fn renaming_keys_changes_nothing() {
-    each_history(|history, workload, name| {
+    each_history(|history, name| {
         let renamed = rewritten(history, |line| {
             let mut line = line.to_string();
             for verb in [":r ", ":append ", ":w "] {
@@ -53,28 +42,28 @@ fn renaming_keys_changes_nothing() {
             }
             line
         });
-        assert_eq!(counts(&renamed, workload, 1), counts(history, workload, 1), "{name}");
+        assert_eq!(counts(&renamed, 1), counts(history, 1), "{name}");
     });
 }
 
 #[test]
 fn permuting_processes_changes_nothing() {
-    each_history(|history, workload, name| {
+    each_history(|history, name| {
         let renamed = rewritten(history, |line| {
             let (before, after) = line.split_once(":process ").unwrap();
             let (process, rest) = after.split_once(',').unwrap();
             let process: i64 = process.parse().unwrap();
             format!("{before}:process {},{rest}", 7_000 - process)
         });
-        assert_eq!(counts(&renamed, workload, 1), counts(history, workload, 1), "{name}");
+        assert_eq!(counts(&renamed, 1), counts(history, 1), "{name}");
     });
 }
 
 #[test]
 fn threads_and_the_format_change_nothing() {
-    each_history(|history, workload, name| {
+    each_history(|history, name| {
         let same = rewritten(history, str::to_string);
-        assert_eq!(counts(&same, workload, 2), counts(history, workload, 1), "{name}");
+        assert_eq!(counts(&same, 2), counts(history, 1), "{name}");
     });
 }
 
@@ -94,12 +83,12 @@ fn joining_two_histories_adds_up() {
         }
         let mut sum = BTreeMap::new();
         for (history, _) in &parts {
-            for (name, count) in counts(history, Workload::ListAppend, 1) {
+            for (name, count) in counts(history, 1) {
                 *sum.entry(name).or_insert(0) += count;
             }
         }
         let joined: BTreeMap<String, usize> =
-            counts(&joined, Workload::ListAppend, 1).into_iter().collect();
+            counts(&joined, 1).into_iter().collect();
         assert_eq!(joined, sum, "{}", engine.name());
     }
 }
@@ -119,11 +108,11 @@ fn splitting_by_keys_adds_up() {
             let parts = [false, true].map(|moved| extract_part(&whole, moved));
             let mut sum = BTreeMap::new();
             for part in &parts {
-                for (name, count) in counts(part, Workload::ListAppend, 1) {
+                for (name, count) in counts(part, 1) {
                     *sum.entry(name).or_insert(0) += count;
                 }
             }
-            let whole = counts(&whole, Workload::ListAppend, 1);
+            let whole = counts(&whole, 1);
             let is_timed = |name: &str| name.ends_with("-realtime") || name.ends_with("-process");
             let untimed = |counts: &mut dyn Iterator<Item = (String, usize)>| {
                 counts.filter(|(name, _)| !is_timed(name)).collect::<BTreeMap<_, _>>()

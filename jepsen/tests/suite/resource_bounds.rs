@@ -1,16 +1,14 @@
 //! Tests that graph size, search time and report length stay bounded on pathological histories.
 
 use basalt_jepsen::history::{Atom, Outcome};
-use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append, check_rw_register};
+use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append};
 
 use crate::handwritten::{OperationSpec, OwnedStep, record};
 
-/// Returns 2,000 concurrent operations: 1,000 that write distinct values to key 7, each built by
-/// `write(key, value)`, and 1,000 that perform `read`.
+/// Returns 2,000 concurrent operations: 1,000 that append distinct values to key 7, and 1,000 that
+/// perform `read`.
 fn concurrent_operations(
-    read: &OwnedStep,
-    write: fn(Atom, Atom) -> OwnedStep,
-) -> Vec<OperationSpec> {
+read: &OwnedStep) -> Vec<OperationSpec> {
     let spec = |process, step| OperationSpec {
         process,
         begin: 0,
@@ -18,7 +16,7 @@ fn concurrent_operations(
         outcome: Outcome::Ok,
         steps: vec![step],
     };
-    let writes = (0..1000).map(|n| spec(n, write(Atom::from(7), Atom::from(n))));
+    let writes = (0..1000).map(|n| spec(n, OwnedStep::Append(Atom::from(7), Atom::from(n))));
     writes.chain((1000..2000).map(|n| spec(n, read.clone()))).collect()
 }
 
@@ -28,12 +26,8 @@ const EDGES_MAX: usize = 100_000;
 fn anti_dependencies_per_version_are_bounded() {
     let key = Atom::from(7);
     let options = CheckOptions::default();
-    let lists = concurrent_operations(&OwnedStep::ReadList(key, Vec::new()), OwnedStep::Append);
+    let lists = concurrent_operations(&OwnedStep::ReadList(key, Vec::new()));
     let verdict = check_list_append(&record(&lists), &options).unwrap();
-    assert!(verdict.is_clean());
-    assert_bounded(&verdict);
-    let registers = concurrent_operations(&OwnedStep::Read(key, Some(Atom::NIL)), OwnedStep::Write);
-    let verdict = check_rw_register(&record(&registers), &options).unwrap();
     assert!(verdict.is_clean());
     assert_bounded(&verdict);
 }
@@ -47,7 +41,7 @@ fn assert_bounded(verdict: &Verdict) {
 }
 
 /// Checks that the report is truncated for a huge lost update anomaly, in which every transaction
-/// reads the first version and overwrites it.
+/// reads the first version and appends to it.
 #[test]
 fn large_lost_update_report_is_truncated() {
     let key = Atom::from(7);
@@ -58,13 +52,13 @@ fn large_lost_update_report_is_truncated() {
         outcome: Outcome::Ok,
         steps,
     };
-    let first = spec(0, 0, vec![OwnedStep::Write(key, Atom::from(0))]);
+    let first = spec(0, 0, vec![OwnedStep::Append(key, Atom::from(0))]);
     let others = (1..2000).map(|n| {
-        let read = OwnedStep::Read(key, Some(Atom::from(0)));
-        spec(n, 2, vec![read, OwnedStep::Write(key, Atom::from(n))])
+        let read = OwnedStep::ReadList(key, vec![Atom::from(0)]);
+        spec(n, 2, vec![read, OwnedStep::Append(key, Atom::from(n))])
     });
     let all: Vec<OperationSpec> = [first].into_iter().chain(others).collect();
-    let verdict = check_rw_register(&record(&all), &CheckOptions::default()).unwrap();
+    let verdict = check_list_append(&record(&all), &CheckOptions::default()).unwrap();
     assert_bounded(&verdict);
     let lost = &verdict.anomalies[0];
     assert_eq!((lost.kind, lost.operations.len()), (AnomalyKind::LostUpdate, 1999));

@@ -5,7 +5,7 @@ use basalt_jepsen::history::History;
 use basalt_jepsen::history::read::{Format, read_history};
 use basalt_jepsen::history::write::write_history;
 use basalt_jepsen::{
-    CheckOptions, Model, Verdict, check_list_append, check_register, check_rw_register,
+    CheckOptions, Model, Verdict, check_list_append, check_register,
 };
 
 const SEEDS: u64 = 12;
@@ -24,7 +24,6 @@ fn verdict(
     let history = generate(&options);
     let check = match workload {
         Workload::ListAppend => check_list_append,
-        Workload::RwRegister => check_rw_register,
         Workload::Register => check_register,
     };
     check(&history, &CheckOptions::default()).unwrap()
@@ -53,8 +52,6 @@ fn each_engine_gets_its_verdict() {
             if let Some(violated) = violated {
                 assert!(!lists.satisfies(violated), "{} {seed}\n{lists}", engine.name());
             }
-            let registers = verdict(engine, Workload::RwRegister, seed, |_| {});
-            assert!(registers.satisfies(satisfied), "{} {seed}\n{registers}", engine.name());
         }
     }
 }
@@ -64,8 +61,7 @@ fn each_engine_gets_its_verdict() {
 #[test]
 fn every_example_is_explained() {
     for engine in Engine::ALL {
-        for workload in [Workload::ListAppend, Workload::RwRegister] {
-            let verdict = verdict(engine, workload, 1, |options| options.operations = 4000);
+        let verdict = verdict(engine, Workload::ListAppend, 1, |options| options.operations = 4000);
             for (kind, count) in &verdict.counts {
                 let of_kind = || verdict.anomalies.iter().filter(|a| a.kind == *kind);
                 assert_eq!(of_kind().count(), (*count).min(4), "{}", kind.name());
@@ -78,7 +74,6 @@ fn every_example_is_explained() {
                     assert!(are_explained, "{}: {anomaly}", engine.name());
                 }
             }
-        }
     }
 }
 

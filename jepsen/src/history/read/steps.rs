@@ -10,26 +10,19 @@
 //! | cas | `[old new]`, `[k [old new]]` | a compare-and-set |
 //! | add | `v` | an append |
 //! | transfer | `{:from a :to b :amount n}` | a debit and a credit |
-//! | generate | `v` | the generated ID |
-//! | init | `{k v …}` | one write per key of the initial state |
-//!
-//! Transactions may also use the micro-operations of Elle's closed-predicate workload:
-//! `[:insert k v]` (treated as a write), `[:delete k]` and `[:rp predicate {k v …}]`. The last
-//! reads all keys that match `:true`, `[:= v]` or `[:mod modulus remainder]`.
 
 use std::ops::Range;
 
-use crate::history::{Function, Predicate, Step, SymbolTable};
+use crate::history::{Function, Step, SymbolTable};
 
 use super::{Atom, Collection, Event, EventType, FunctionName, Node};
 
-/// A decoded step. Lists and rows are stored as index ranges into the event's value, so that the
+/// A decoded step. Lists are stored as index ranges into the event's value, so that the
 /// step borrows nothing.
 #[derive(Clone, Copy, Debug)]
 enum DecodedStep {
     Whole(Step<'static>),
     List { key: Atom, first: usize, end: usize },
-    Rows { predicate: Predicate, first: usize, end: usize },
 }
 
 /// Decodes event values into steps, reusing its buffers across events.
@@ -49,8 +42,6 @@ enum StepName {
     Append,
     Read,
     Write,
-    Delete,
-    ReadWhere,
     Unknown,
 }
 
@@ -91,8 +82,6 @@ impl StepDecoder {
             Function::CompareAndSet => self.compare_and_set(value)?,
             Function::Add => self.add(value)?,
             Function::Transfer => self.transfer(value, names)?,
-            Function::Generate => self.generate(value, is_ok)?,
-            Function::Init => self.init(value)?,
         }
         Ok(function)
     }
@@ -103,9 +92,6 @@ impl StepDecoder {
             DecodedStep::Whole(step) => step,
             DecodedStep::List { key, first, end } => {
                 Step::ReadList { key, elements: &value[first..end] }
-            }
-            DecodedStep::Rows { predicate, first, end } => {
-                Step::ReadWhere { predicate, rows: Some(value[first..end].as_chunks().0) }
             }
         })
     }
@@ -164,9 +150,6 @@ impl StepDecoder {
             return Err("a step requires a name and a key".into());
         };
         let kind = self.verb(scalar(*verb)?, names);
-        if kind == StepName::ReadWhere {
-            return self.predicate_read(value, step, names);
-        }
         let key = scalar(*key)?;
         match (kind, rest) {
             (StepName::Append, [value]) => {
@@ -175,7 +158,6 @@ impl StepDecoder {
             (StepName::Write, [value]) => {
                 self.push(Step::Write { key, value: non_nil_scalar(*value)? });
             }
-            (StepName::Delete, []) => self.push(Step::Delete { key }),
             (StepName::Read, []) => self.push(Step::Read { key, value: None }),
             (StepName::Read, [list, ..]) if list.as_head().is_some() => {
                 const NAME_KEY_AND_HEAD: usize = 3;
@@ -187,57 +169,9 @@ impl StepDecoder {
             }
             (StepName::Unknown, _) => {
                 let verb = names.text(*verb);
-                return Err(format!(
-                    "invalid step {verb}; expected :append, :r, :w, :insert, :delete or :rp"
-                ));
+                return Err(format!("invalid step {verb}; expected :append, :r or :w"));
             }
-            (StepName::Delete, _) => return Err(":delete takes only a key".into()),
             (kind, _) => return Err(format!("a step of kind {kind:?} requires one scalar value")),
-        }
-        Ok(())
-    }
-
-    /// Decodes a predicate read and its optional result map from the flattened nodes `value[step]`,
-    /// and adds it to the decoded steps. Returns a message if either is malformed.
-    fn predicate_read(
-        &mut self,
-        value: &[Atom],
-        step: Range<usize>,
-        names: &SymbolTable,
-    ) -> Result<(), String> {
-        let (predicate, length) = predicate(&value[step.start + 1..step.end], names)?;
-        let result_start = step.start + 1 + length;
-        let rows = value.get(result_start..step.end).unwrap_or_default();
-        match rows.first().map(|&head| (head, Node::decode(head))) {
-            None => self.push(Step::ReadWhere { predicate, rows: None }),
-            Some((head, Node::Scalar)) if head.is_nil() && rows.len() == 1 => {
-                self.push(Step::ReadWhere { predicate, rows: None });
-            }
-            Some((_, Node::Head(Collection::Map, span))) if span % 2 == 0 => {
-                let (first, end) = (result_start + 1, step.end);
-                if value[first..end].iter().any(|atom| atom.as_head().is_some()) {
-                    return Err(NOT_SCALAR.into());
-                }
-                self.decoded.push(DecodedStep::Rows { predicate, first, end });
-            }
-            Some(_) => return Err("the result of a predicate read must be a map".into()),
-        }
-        Ok(())
-    }
-
-    fn init(&mut self, value: &[Atom]) -> Result<(), String> {
-        let Some((&head, pairs)) = value.split_first() else { return Ok(()) };
-        if head.is_nil() {
-            return Ok(());
-        }
-        let Node::Head(Collection::Map, _) = Node::decode(head) else {
-            return Err(":init requires a map of keys and values".into());
-        };
-        let (pairs, []) = pairs.as_chunks() else {
-            return Err(":init requires a map with a value for each key".into());
-        };
-        for &[key, value] in pairs {
-            self.push(Step::Write { key: scalar(key)?, value: non_nil_scalar(value)? });
         }
         Ok(())
     }
@@ -250,9 +184,7 @@ impl StepDecoder {
         let verb = match strip_sigils(&text) {
             "append" => StepName::Append,
             "r" | "read" => StepName::Read,
-            "w" | "write" | "insert" => StepName::Write,
-            "delete" => StepName::Delete,
-            "rp" => StepName::ReadWhere,
+            "w" | "write" => StepName::Write,
             _ => StepName::Unknown,
         };
         self.verbs.push((atom, verb));
@@ -331,41 +263,6 @@ impl StepDecoder {
         self.push(Step::Credit { key: to, amount });
         Ok(())
     }
-
-    fn generate(&mut self, value: &[Atom], is_ok: bool) -> Result<(), String> {
-        match *value {
-            [value] if is_ok => self.push(Step::Generate { value: non_nil_scalar(value)? }),
-            _ if is_ok => return Err(":generate requires one scalar".into()),
-            _ => {}
-        }
-        Ok(())
-    }
-}
-
-/// Parses the predicate at the start of `nodes` and returns it with the number of nodes that it
-/// occupies.
-fn predicate(nodes: &[Atom], names: &SymbolTable) -> Result<(Predicate, usize), String> {
-    let named = |atom: Atom, name: &str| strip_sigils(&names.text(atom)) == name;
-    let inner = match nodes.first().map(|&head| (head, Node::decode(head))) {
-        Some((head, Node::Scalar)) if named(head, "true") => return Ok((Predicate::All, 1)),
-        Some((_, Node::Head(Collection::Vector, span))) => &nodes[1..1 + span],
-        _ => &[],
-    };
-    let predicate = match *inner {
-        [name, value] if named(name, "=") => Predicate::Equals(non_nil_scalar(value)?),
-        [name, modulus, remainder] if named(name, "mod") => {
-            let (Some(modulus), Some(remainder)) = (modulus.as_integer(), remainder.as_integer())
-            else {
-                return Err(":mod requires two integers".into());
-            };
-            if modulus < 1 {
-                return Err("the modulus of a :mod must be positive".into());
-            }
-            Predicate::Modulo { modulus, remainder }
-        }
-        _ => return Err("invalid predicate; expected :true, [:= v] or [:mod m r]".into()),
-    };
-    Ok((predicate, 1 + inner.len()))
 }
 
 /// Strips the colon from a keyword or the quotes from a string.
