@@ -355,13 +355,12 @@ fn compare_programs(options: &SqlOptions) -> Result<u8, String> {
     let mut summaries = map_in_parallel(std::iter::once(from..to), 1, |seeds| {
         let mut summary = Summary::default();
         for seed in seeds {
-            let case = Case::new(seed, &omitted);
-            let outcome = servers.compare(&case);
-            let is_new = summary.add(seed, &outcome);
-            if let Some(mismatch) = outcome.mismatch.filter(|_| is_new) {
-                let shrunk = servers.shrink(&case, mismatch, options.shrink_runs);
-                print_line!("-- seed {seed}: {}\n{}", shrunk.symptom, shrunk.script);
-            }
+            servers.explore(Case::new(seed, &omitted), |case, outcome| {
+                for mismatch in summary.add(seed, outcome) {
+                    let shrunk = servers.shrink(case, mismatch, options.shrink_runs);
+                    print_line!("-- seed {seed}: {}\n{}", shrunk.symptom, shrunk.script);
+                }
+            });
         }
         summary
     });

@@ -35,6 +35,8 @@ pub use summary::Summary;
 
 /// The number of transactions per program.
 const LENGTH: usize = 100;
+/// The maximum number of runs of one program, each without the transactions that ended earlier ones.
+const RUNS_MAX: usize = 6;
 const INT4_ARRAY_OID: u32 = 1007;
 const FIRST_USER_OID: u32 = 16384;
 
@@ -70,7 +72,7 @@ impl<'a> Arbitrary<'a> for Case {
 pub fn fuzz(input: &[u8]) {
     let Ok(case) = Case::arbitrary(&mut Unstructured::new(input)) else { return };
     let servers = Servers::default();
-    if let Some(mismatch) = servers.compare(&case).mismatch {
+    if let Some(mismatch) = servers.compare(&case).mismatches.pop() {
         panic!("{}", servers.shrink(&case, mismatch, 200).script);
     }
 }
@@ -98,7 +100,9 @@ pub struct Mismatch {
 /// The result of the comparison of one case.
 #[derive(Default)]
 pub struct Outcome {
-    pub mismatch: Option<Mismatch>,
+    pub mismatches: Vec<Mismatch>,
+    /// The transaction of the mismatch that has ended the comparison, if any.
+    diverged_at: Option<usize>,
     /// The exchanges of the cluster on which both servers agree.
     agreed: Vec<Exchange>,
     /// The reason of each accepted difference.
@@ -117,6 +121,20 @@ pub struct Servers {
 }
 
 impl Servers {
+    /// Compares `case`, and passes it to `report` with its outcome. If a mismatch ends the comparison,
+    /// repeats that without its transaction, so that a frequent bug does not hide the others.
+    pub fn explore(&self, mut case: Case, mut report: impl FnMut(&Case, Outcome)) {
+        for _ in 0..RUNS_MAX {
+            let outcome = self.compare(&case);
+            let culprit = outcome.diverged_at.filter(|at| *at < case.program.transactions.len());
+            report(&case, outcome);
+            match culprit {
+                Some(at) if !is_audit(&case, at) => case.program.transactions.remove(at),
+                _ => return,
+            };
+        }
+    }
+
     /// Runs `case` on both servers, and compares their replies up to the first difference after which
     /// their contents may differ.
     pub fn compare(&self, case: &Case) -> Outcome {
@@ -165,6 +183,7 @@ impl Servers {
                 }
                 break;
             }
+            let has_diverged = !is_harmless(&expected, &actual);
             let Difference { expected, actual, .. } = &difference;
             let script = format!(
                 "-- {deployment}\n{script}{request}\n-- {oracle}: {expected}\n-- Basalt: {actual}\n"
@@ -176,8 +195,11 @@ impl Servers {
                 }
                 _ => format!("{oracle}: {first}; Basalt: {second}"),
             });
-            outcome.mismatch = Some(Mismatch { symptom, script, transaction });
-            break;
+            outcome.mismatches.push(Mismatch { symptom, script, transaction });
+            if has_diverged {
+                outcome.diverged_at = Some(transaction);
+                break;
+            }
         }
         outcome
     }
@@ -224,8 +246,8 @@ impl Servers {
         let mut fails = |candidate: &Case| {
             let Some(remaining) = runs.checked_sub(1) else { return false };
             runs = remaining;
-            let found = self.compare(candidate).mismatch;
-            let same = found.filter(|found| found.symptom == mismatch.symptom);
+            let mut found = self.compare(candidate).mismatches.into_iter();
+            let same = found.find(|found| found.symptom == mismatch.symptom);
             same.map(|found| mismatch = found).is_some()
         };
         let single = Case { deployment: best.deployment.reference(), ..best.clone() };
@@ -358,9 +380,22 @@ mod tests {
         let servers = Servers { canaries: vec![Canary::LoseLastRow], ..Servers::default() };
         let mut cases = (0..10).map(|seed| Case::new(seed, &BTreeSet::new()));
         let (mismatch, case) =
-            cases.find_map(|case| Some((servers.compare(&case).mismatch?, case))).unwrap();
-        assert!(Servers::default().compare(&case).mismatch.is_none());
+            cases.find_map(|case| Some((servers.compare(&case).mismatches.pop()?, case))).unwrap();
+        assert!(Servers::default().compare(&case).mismatches.is_empty());
         let script = servers.shrink(&case, mismatch, 200).script;
         assert!(script.lines().count() <= 15, "{script}");
+    }
+
+    #[test]
+    fn a_mismatch_does_not_hide_later_ones() {
+        let servers = Servers { canaries: vec![Canary::LoseLastRow], ..Servers::default() };
+        let has_several = |seed| {
+            let mut scripts = BTreeSet::new();
+            servers.explore(Case::new(seed, &BTreeSet::new()), |_, outcome| {
+                scripts.extend(outcome.mismatches.into_iter().map(|mismatch| mismatch.script));
+            });
+            scripts.len() > 1
+        };
+        assert!((0..10).any(has_several));
     }
 }

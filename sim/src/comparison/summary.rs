@@ -9,7 +9,7 @@ use std::fmt::{self, Display, Formatter};
 use basalt_sqlgen::program::{Kind, Purpose};
 
 use super::server::PATHS;
-use super::{Exchange, Outcome};
+use super::{Exchange, Mismatch, Outcome};
 
 /// The number of the most frequent errors that are listed. A statement that fails tests little.
 const ERRORS_SHOWN: usize = 12;
@@ -19,31 +19,32 @@ type Triple = (Kind, Kind, &'static str);
 /// The results of the cases so far.
 #[derive(Default)]
 pub struct Summary {
-    cases: u64,
+    runs: u64,
     statements: u64,
     /// The number of statements that failed on both servers, by the [`shape`] of their error.
     errors: BTreeMap<String, u64>,
     /// The number of accepted differences, by their reason.
     accepted: BTreeMap<&'static str, u64>,
     /// The seeds with a mismatch, by its symptom.
-    pub mismatches: BTreeMap<String, Vec<u64>>,
+    pub mismatches: BTreeMap<String, BTreeSet<u64>>,
     triples: BTreeSet<Triple>,
 }
 
 impl Summary {
-    /// Adds the `outcome` of `seed`. Returns whether it has a mismatch with a new symptom.
-    pub fn add(&mut self, seed: u64, outcome: &Outcome) -> bool {
-        self.cases += 1;
+    /// Adds the `outcome` of `seed`. Returns its mismatches that have a new symptom.
+    pub fn add(&mut self, seed: u64, mut outcome: Outcome) -> Vec<Mismatch> {
+        self.runs += 1;
         for exchange in &outcome.agreed {
             self.add_statement(exchange);
         }
         for reason in &outcome.accepted {
             *self.accepted.entry(*reason).or_default() += 1;
         }
-        let Some(mismatch) = &outcome.mismatch else { return false };
-        let seeds = self.mismatches.entry(mismatch.symptom.clone()).or_default();
-        seeds.push(seed);
-        seeds.len() == 1
+        outcome.mismatches.retain(|mismatch| {
+            let seeds = self.mismatches.entry(mismatch.symptom.clone()).or_default();
+            seeds.insert(seed) && seeds.len() == 1
+        });
+        outcome.mismatches
     }
 
     fn add_statement(&mut self, Exchange { request, reply, paths, .. }: &Exchange) {
@@ -117,13 +118,13 @@ impl Display for Summary {
         for (symptom, seeds) in &self.mismatches {
             writeln!(f, "mismatch: {symptom}; seeds {seeds:?}")?;
         }
-        let (Summary { cases, statements, .. }, (covered, possible)) = (self, self.coverage());
+        let (Summary { runs, statements, .. }, (covered, possible)) = (self, self.coverage());
         write!(
             f,
-            "programs {cases}, statements {statements}, of which failed {}, mismatches {}, \
+            "runs {runs}, statements {statements}, of which failed {}, mismatches {}, \
              triples {covered} of {possible}",
             self.errors.values().sum::<u64>(),
-            self.mismatches.values().map(Vec::len).sum::<usize>(),
+            self.mismatches.values().map(BTreeSet::len).sum::<usize>(),
         )
     }
 }
