@@ -152,10 +152,9 @@ fn weakest_forbidding(kind: AnomalyKind) -> &'static [Model] {
         Kind::LostUpdate => &[M::CursorStability],
         Kind::Cycle(family, class) => weakest_forbidding_cycle(family, class),
         Kind::Nonlinearizable => &[M::Linearizable],
-        Kind::LostElement
-        | Kind::UnexpectedElement
-        | Kind::WrongTotal
-        | Kind::NegativeBalance => &[],
+        Kind::LostElement | Kind::UnexpectedElement | Kind::WrongTotal | Kind::NegativeBalance => {
+            &[]
+        }
     }
 }
 

@@ -105,10 +105,8 @@ fn compare(path: &Path, actual: &str) {
 
 #[test]
 fn golden_cases_produce_expected_anomalies() {
-    let files: [(&str, Check); 2] = [
-        ("list-append", check_list_append),
-        ("register", check_register),
-    ];
+    let files: [(&str, Check); 2] =
+        [("list-append", check_list_append), ("register", check_register)];
     let mut count = 0;
     let mut shown = BTreeSet::new();
     for (name, check) in files {
@@ -119,13 +117,7 @@ fn golden_cases_produce_expected_anomalies() {
     assert!(count >= 60, "{count} cases");
     let named = "duplicate-elements incompatible-order internal G1a G1b dirty-update lost-update \
                  future-read garbage-read nonlinearizable";
-    let cyclic = [
-        "G0",
-        "G1c",
-        "G-single",
-        "G-nonadjacent",
-        "G2-item",
-    ];
+    let cyclic = ["G0", "G1c", "G-single", "G-nonadjacent", "G2-item"];
     let forms = cyclic
         .iter()
         .flat_map(|name| ["", "-process", "-realtime"].map(|form| format!("{name}{form}")));

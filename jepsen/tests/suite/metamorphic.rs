@@ -26,7 +26,8 @@ fn counts(history: &History, threads: usize) -> Vec<(String, usize)> {
 fn each_history(run: impl Fn(&History, &str)) {
     for engine in Engine::ALL {
         for seed in 0..3 {
-            let options = GeneratorOptions { seed, operations: 400, ..GeneratorOptions::new(engine) };
+            let options =
+                GeneratorOptions { seed, operations: 400, ..GeneratorOptions::new(engine) };
             run(&generate(&options), &format!("{} {seed}", engine.name()));
         }
     }
@@ -87,8 +88,7 @@ fn joining_two_histories_adds_up() {
                 *sum.entry(name).or_insert(0) += count;
             }
         }
-        let joined: BTreeMap<String, usize> =
-            counts(&joined, 1).into_iter().collect();
+        let joined: BTreeMap<String, usize> = counts(&joined, 1).into_iter().collect();
         assert_eq!(joined, sum, "{}", engine.name());
     }
 }

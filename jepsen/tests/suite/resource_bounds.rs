@@ -7,8 +7,7 @@ use crate::handwritten::{OperationSpec, OwnedStep, record};
 
 /// Returns 2,000 concurrent operations: 1,000 that append distinct values to key 7, and 1,000 that
 /// perform `read`.
-fn concurrent_operations(
-read: &OwnedStep) -> Vec<OperationSpec> {
+fn concurrent_operations(read: &OwnedStep) -> Vec<OperationSpec> {
     let spec = |process, step| OperationSpec {
         process,
         begin: 0,

@@ -4,9 +4,7 @@ use basalt_jepsen::generator::{Engine, GeneratorOptions, Workload, generate};
 use basalt_jepsen::history::History;
 use basalt_jepsen::history::read::{Format, read_history};
 use basalt_jepsen::history::write::write_history;
-use basalt_jepsen::{
-    CheckOptions, Model, Verdict, check_list_append, check_register,
-};
+use basalt_jepsen::{CheckOptions, Model, Verdict, check_list_append, check_register};
 
 const SEEDS: u64 = 12;
 
@@ -62,18 +60,18 @@ fn each_engine_gets_its_verdict() {
 fn every_example_is_explained() {
     for engine in Engine::ALL {
         let verdict = verdict(engine, Workload::ListAppend, 1, |options| options.operations = 4000);
-            for (kind, count) in &verdict.counts {
-                let of_kind = || verdict.anomalies.iter().filter(|a| a.kind == *kind);
-                assert_eq!(of_kind().count(), (*count).min(4), "{}", kind.name());
-                for anomaly in of_kind() {
-                    let lines = anomaly.operations.len() + anomaly.cycle.len().max(1);
-                    assert_eq!(anomaly.explanation.len(), lines, "{}: {anomaly}", engine.name());
-                    let explanations = anomaly.cycle.iter().map(|edge| &edge.explanation);
-                    let are_explained =
-                        explanations.clone().all(|w| !w.is_empty() && !w.contains("precedes"));
-                    assert!(are_explained, "{}: {anomaly}", engine.name());
-                }
+        for (kind, count) in &verdict.counts {
+            let of_kind = || verdict.anomalies.iter().filter(|a| a.kind == *kind);
+            assert_eq!(of_kind().count(), (*count).min(4), "{}", kind.name());
+            for anomaly in of_kind() {
+                let lines = anomaly.operations.len() + anomaly.cycle.len().max(1);
+                assert_eq!(anomaly.explanation.len(), lines, "{}: {anomaly}", engine.name());
+                let explanations = anomaly.cycle.iter().map(|edge| &edge.explanation);
+                let are_explained =
+                    explanations.clone().all(|w| !w.is_empty() && !w.contains("precedes"));
+                assert!(are_explained, "{}: {anomaly}", engine.name());
             }
+        }
     }
 }
 

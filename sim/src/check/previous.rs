@@ -49,7 +49,7 @@ use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
 use crate::workload::wire::{AT_COMMIT, DEGRADED, STORE_FAILURE};
-use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
+use crate::workload::{DatabaseAction, Ending, Op, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
@@ -137,7 +137,6 @@ enum Table {
     Inserted,
     Pairs,
     Accounts,
-    Own,
     Items,
     Batches,
     Bulk,
@@ -206,26 +205,6 @@ impl ErrorCauses {
                 }
             }
         }
-    }
-
-    /// Returns `history` without the catalog lookups that ran during a fault, because a partitioned
-    /// instance may serve a stale catalog. Only schema changes and the other lookups remain.
-    pub fn undisturbed_catalog_lookups(&self, history: &History) -> History {
-        let operations = history.operations();
-        let faults = self.fault_periods();
-        let mut dropped = BTreeSet::new();
-        for lookup in operations.iter().filter(|o| o.invocation.op == Op::ScratchListed) {
-            let until_ns = lookup.completion.map_or(u64::MAX, |(entry, _)| entry.time_ns);
-            let during = Period { from_ns: lookup.invocation.time_ns, until_ns };
-            if faults.iter().any(|fault| fault.overlaps(during)) {
-                dropped.insert(lookup.invoked_at);
-                dropped.extend(lookup.completion.map(|(_, at)| at));
-            }
-        }
-        let kept = (1u64..).zip(&history.entries).filter(|(at, entry)| {
-            matches!(entry.op, Op::Schema { .. } | Op::ScratchListed) && !dropped.contains(at)
-        });
-        History { entries: kept.map(|(_, entry)| entry.clone()).collect(), ..History::default() }
     }
 
     /// Returns the periods in which a fault can have an effect anywhere. Each lasts until the
@@ -567,7 +546,6 @@ fn table_of(op: Op) -> Table {
         Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
         Op::PairWrite { .. } => Table::Pairs,
         Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
-        Op::OwnUpdate { .. } => Table::Own,
         Op::ItemInsert { .. }
         | Op::ItemUpdate { .. }
         | Op::ItemDelete { .. }

@@ -8,8 +8,8 @@ use basalt_core::runtime::Rng;
 
 use crate::feature::Feature;
 use crate::plan::{ClientPlan, Limit, LimitOverrides, Plan, TIGHT_LIMITS, Topology};
-use crate::workload::greedy;
 use crate::workload::Op;
+use crate::workload::greedy;
 
 /// The number of rows that any table may have without the inserts of the fixed operations.
 const SETUP_ROWS: u64 = 120;

@@ -54,8 +54,8 @@ pub use client::{Client, ClientAction, ClusterView, Input, Problem, RequestRecor
 pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
 pub use generate::contended::{add_schema_changers, generate_contended, generate_probe};
 pub use generate::{
-    add_bulk_transactions, add_followers, generate_bulk, generate_canceler,
-    generate_clients, generate_fill, generate_sequence_fk_clients,
+    add_bulk_transactions, add_followers, generate_bulk, generate_canceler, generate_clients,
+    generate_fill, generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
 pub use op::{ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, Op, PAIRS, REGISTERS, SchemaChange};

@@ -467,11 +467,7 @@ impl Op {
     pub fn is_bulk(self) -> bool {
         matches!(
             self,
-            Op::BulkInsert { .. }
-                | Op::BulkUpdate
-                | Op::BulkDelete
-                | Op::BulkRead
-                | Op::BulkBlock
+            Op::BulkInsert { .. } | Op::BulkUpdate | Op::BulkDelete | Op::BulkRead | Op::BulkBlock
         )
     }
 

@@ -5,9 +5,9 @@ use basalt_core::runtime::Rng;
 
 use super::{
     OpGenerator, Weights, bank_read, batch_read, foreign_key_change, insert, item_read,
-    item_read_all, item_write, message, next_value, orphans, pair_read,
-    pair_write, read, read_inserted, schema, scratch_block, scratch_insert,
-    scratch_read, snapshot, statistics, transfer, unique, write,
+    item_read_all, item_write, message, next_value, orphans, pair_read, pair_write, read,
+    read_inserted, schema, scratch_block, scratch_insert, scratch_read, snapshot, statistics,
+    transfer, unique, write,
 };
 use crate::feature::Feature;
 use crate::plan::{ClientPlan, Topology};
