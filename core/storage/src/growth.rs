@@ -15,9 +15,16 @@ const ENTRY_BYTES: usize = 8;
 const SAMPLE_INTERVAL: usize = 16;
 
 /// The growth of a table, extrapolated from a sample of its writes in proportion to their size.
+/// Deletes are sampled separately, because their size says nothing about the memory that they free.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GrowthEstimate {
-    pub writes: usize,
+    /// The deletes, and the other writes.
+    strata: [Stratum; 2],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Stratum {
+    writes: usize,
     bytes: u64,
     sampled_bytes: u64,
     sampled_growth: i64,
@@ -28,23 +35,33 @@ fn size_of_write(key: &[u8], row: Option<&[u8]>) -> u64 {
 }
 
 impl GrowthEstimate {
+    /// Returns whether the next write, of `row`, belongs to a sample of one in `interval` writes.
+    pub fn is_sampled(&self, row: Option<&[u8]>, interval: usize) -> bool {
+        self.strata[usize::from(row.is_some())].writes.is_multiple_of(interval)
+    }
+
     /// Counts the write of `row` to `key`, whether or not it belongs to the sample.
     pub fn add(&mut self, key: &[u8], row: Option<&[u8]>) {
-        self.writes += 1;
-        self.bytes += size_of_write(key, row);
+        let stratum = &mut self.strata[usize::from(row.is_some())];
+        stratum.writes += 1;
+        stratum.bytes += size_of_write(key, row);
     }
 
     /// Adds a write that replaces the row `old` of `table` with `new` to the sample.
     pub fn sample(&mut self, table: &Table, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
         let bytes = |row: Option<&[u8]>| row.map_or(0, |row| table.memory_of_row(key, row));
-        self.sampled_bytes += size_of_write(key, new);
-        self.sampled_growth += bytes(new) as i64 - bytes(old) as i64;
+        let stratum = &mut self.strata[usize::from(new.is_some())];
+        stratum.sampled_bytes += size_of_write(key, new);
+        stratum.sampled_growth += bytes(new) as i64 - bytes(old) as i64;
     }
 
     /// Returns the growth in bytes, which is negative if the table shrinks.
     pub fn growth(&self) -> i64 {
-        let scaled = i128::from(self.sampled_growth) * i128::from(self.bytes);
-        (scaled / i128::from(self.sampled_bytes.max(1))) as i64
+        let extrapolate = |stratum: &Stratum| {
+            let scaled = i128::from(stratum.sampled_growth) * i128::from(stratum.bytes);
+            (scaled / i128::from(stratum.sampled_bytes.max(1))) as i64
+        };
+        self.strata.iter().map(extrapolate).sum()
     }
 }
 
@@ -76,7 +93,7 @@ impl Store {
             let table = self.tables.get(&writes[0].table).filter(|table| table.cold.is_none())?;
             let mut estimate = GrowthEstimate::default();
             for RowWrite { bucket, key, row, .. } in writes {
-                if estimate.writes.is_multiple_of(SAMPLE_INTERVAL) {
+                if estimate.is_sampled(row.as_deref(), SAMPLE_INTERVAL) {
                     estimate.sample(table, key, table.newest_row(*bucket, key), row.as_deref());
                 }
                 estimate.add(key, row.as_deref());

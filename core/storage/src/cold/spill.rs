@@ -188,7 +188,7 @@ impl Spill {
                     let Some((bucket, key, chain)) = keys.next() else { return Ok(true) };
                     let (key, newest) = (key.to_key(), chain.newest.row);
                     if let Some(stored) = stored
-                        && growth.writes.is_multiple_of(SAMPLE_INTERVAL)
+                        && growth.is_sampled(newest, SAMPLE_INTERVAL)
                     {
                         let key = key.as_slice();
                         let own =
