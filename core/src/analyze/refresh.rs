@@ -38,7 +38,15 @@ pub fn advance(instance: &InstanceHandle) {
     state.analyze.next_check = now + CHECK_INTERVAL;
     let Some(shard) = &state.replicas.shard else { return };
     state.analyze.remove_dropped(&shard.store);
-    let due = shard.store.tables().filter_map(|table| Some((table.id, next_action(state, table)?)));
+    // The sample of a table would be outdated at once while a load or a rewrite is filling it.
+    let loaded_writes = shard.filled_tables().map(|id| (id, shard.store.table_writes(id))).collect();
+    let before = std::mem::replace(&mut state.analyze.loaded_writes, loaded_writes);
+    let is_at_rest = |table: &&TableRef| {
+        let writes = state.analyze.loaded_writes.get(&table.id);
+        writes.is_none() || writes == before.get(&table.id)
+    };
+    let tables = shard.store.tables().filter(is_at_rest);
+    let due = tables.filter_map(|table| Some((table.id, next_action(state, table)?)));
     let due: Vec<_> = due.collect();
     if due.is_empty() {
         return;

@@ -30,6 +30,9 @@ const SAMPLE_VALUES_MAX: u64 = 200_000;
 const SENT_VALUES_MAX: u64 = 60_000;
 /// The number of rows above which only some buckets are read, but at least [`BUCKETS_MIN`].
 const SCANNED_ROWS_MAX: u64 = 500_000;
+/// The same for a table that is distributed by its whole primary key. Each of its buckets is a
+/// random sample, so more would only make the number of rows exact.
+const SCANNED_RANDOM_ROWS_MAX: u64 = 125_000;
 const BUCKETS_MIN: u64 = 100;
 const READ_AHEAD_BLOCKS: usize = 16;
 /// The number of key prefixes of one table that have statistics.
@@ -201,7 +204,9 @@ impl Sampler {
             SampleScope::Whole => (keys, SAMPLE_VALUES_MAX),
             SampleScope::Share { total_keys } => (total_keys.max(keys), SENT_VALUES_MAX),
         };
-        let stride = keys.div_ceil(SCANNED_ROWS_MAX).min(buckets / BUCKETS_MIN).max(1);
+        let is_random = table.distribution_columns().len() == table.primary_key.len();
+        let scanned_max = if is_random { SCANNED_RANDOM_ROWS_MAX } else { SCANNED_ROWS_MAX };
+        let stride = keys.div_ceil(scanned_max).min(buckets / BUCKETS_MIN).max(1);
         let wanted = SAMPLE_ROWS.min(values_max / table.columns.len().max(1) as u64);
         Sampler {
             layout: layout_of(&table),

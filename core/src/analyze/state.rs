@@ -62,6 +62,8 @@ pub struct AnalyzeState {
     pub(super) asked: BTreeMap<TableId, Mono>,
     /// The tables whose statistics other instances have asked for, and whether they need new ones.
     pub(super) requested: BTreeMap<TableId, bool>,
+    /// The number of writes to each table that was being loaded at the last check.
+    pub(super) loaded_writes: BTreeMap<TableId, u64>,
     pub(super) next_check: Mono,
     /// Whether the task that refreshes statistics is running.
     pub is_refreshing: bool,

@@ -123,6 +123,11 @@ impl ShardReplica {
         Ok(index)
     }
 
+    /// Returns the private storage that uncommitted transactions may have filled.
+    pub fn filled_tables(&self) -> impl Iterator<Item = TableId> {
+        self.filled_tables.iter().copied()
+    }
+
     /// Applies the `writes` of the fill at `index`.
     pub(super) fn store_fill(
         &mut self,
