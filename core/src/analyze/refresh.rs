@@ -39,7 +39,8 @@ pub fn advance(instance: &InstanceHandle) {
     let Some(shard) = &state.replicas.shard else { return };
     state.analyze.remove_dropped(&shard.store);
     // The sample of a table would be outdated at once while a load or a rewrite is filling it.
-    let loaded_writes = shard.filled_tables().map(|id| (id, shard.store.table_writes(id))).collect();
+    let loaded_writes =
+        shard.filled_tables().map(|id| (id, shard.store.table_writes(id))).collect();
     let before = std::mem::replace(&mut state.analyze.loaded_writes, loaded_writes);
     let is_at_rest = |table: &&TableRef| {
         let writes = state.analyze.loaded_writes.get(&table.id);

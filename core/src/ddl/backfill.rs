@@ -84,7 +84,7 @@ pub async fn run(
     let mut bucket_rows: Vec<u64> = Vec::new();
     let convert = async |rows: &[Bytes]| {
         let writes = convert_page(owners.instance, call, time, &mut rewrite, rows).await?;
-        for write in &writes.writes() {
+        for write in writes.iter() {
             let at = usize::from(write.bucket.0);
             if at >= bucket_rows.len() {
                 bucket_rows.resize(at + 1, 0);
@@ -120,8 +120,8 @@ pub async fn fill_from(
     let mut sorter = WriteSorter::default();
     let store = async |rows: &[Bytes]| {
         let block = convert(rows).await?;
-        for write in &block.writes() {
-            sorter.push(write);
+        for write in block.iter() {
+            sorter.push(&write);
         }
         if memory.reserve(sorter_memory(block.size())).is_err() || memory.used() >= bytes_max {
             fill_sorted(owners, std::mem::take(&mut sorter), &memory).await?;

@@ -17,6 +17,24 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
+    /// The number of writes whose [prefetched](RowWrite::prefetch) bytes stay in the CPU cache.
+    pub const PREFETCHED: usize = 64;
+
+    /// Loads the keys of `writes` and the start of their rows into the CPU cache. The writes of a
+    /// large statement are sorted, but their bytes lie in the order of its source. Nothing depends
+    /// on these loads, so their cache misses overlap.
+    pub fn prefetch(writes: &[RowWrite]) {
+        const CACHE_LINE_BYTES: usize = 64;
+        let mut bits = 0;
+        for write in writes {
+            let row = write.row.as_deref().unwrap_or_default();
+            for byte in [write.key.last(), row.first(), row.get(CACHE_LINE_BYTES), row.last()] {
+                bits |= byte.copied().unwrap_or(0);
+            }
+        }
+        std::hint::black_box(bits);
+    }
+
     /// Returns the table, bucket and key of the row, by which the writes of a transaction are
     /// sorted.
     #[inline]

@@ -45,8 +45,11 @@ impl WriteBlock {
         let size = |write: &RowWrite| write.key.len() + write.row.as_ref().map_or(0, Bytes::len);
         let bytes = writes.iter().map(size).sum::<usize>() + writes.len() * OVERHEAD_BYTES_MAX;
         let mut block = BlockBuilder::with_capacity(bytes);
-        for write in writes {
-            block.push(write.table, write.bucket, &write.key, write.row.as_deref());
+        for group in writes.chunks(RowWrite::PREFETCHED) {
+            RowWrite::prefetch(group);
+            for write in group {
+                block.push(write.table, write.bucket, &write.key, write.row.as_deref());
+            }
         }
         block.finish()
     }
@@ -86,20 +89,22 @@ impl WriteBlock {
         BlockWrite::parse(&self.bytes[offset..])
     }
 
+    /// Iterates over the writes in order.
+    #[inline]
+    pub fn iter(&self) -> impl Iterator<Item = BlockWrite<'_>> {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || {
+            let write = BlockWrite::parse(rest)?;
+            rest = &rest[write.size()..];
+            Some(write)
+        })
+    }
+
     /// Returns the writes in order.
     pub fn writes(&self) -> Vec<BlockWrite<'_>> {
         let mut writes = Vec::with_capacity(self.count);
-        self.append_writes(&mut writes);
+        writes.extend(self.iter());
         writes
-    }
-
-    /// Appends the writes to `writes`, in order.
-    pub fn append_writes<'a>(&'a self, writes: &mut Vec<BlockWrite<'a>>) {
-        let mut rest = &self.bytes[..];
-        while let Some(write) = BlockWrite::parse(rest) {
-            rest = &rest[write.size()..];
-            writes.push(write);
-        }
     }
 
     /// Returns `write`, which must belong to this block, as a value that shares its memory.
@@ -111,13 +116,15 @@ impl WriteBlock {
 
     /// Returns all writes as values that share the memory of the block.
     pub fn to_row_writes(&self) -> Vec<RowWrite> {
-        self.writes().iter().map(|write| self.share(write)).collect()
+        let mut writes = Vec::with_capacity(self.count);
+        writes.extend(self.iter().map(|write| self.share(&write)));
+        writes
     }
 }
 
 impl<'a> BlockWrite<'a> {
     /// Returns the write at the start of `bytes`, or `None` if that is not a valid encoding.
-    #[inline]
+    #[inline(always)]
     fn parse(bytes: &'a [u8]) -> Option<BlockWrite<'a>> {
         let mut at = 0;
         let table = TableId(u32::try_from(read_varint(bytes, &mut at)?).ok()?);

@@ -24,12 +24,18 @@ pub fn append(row: &RowAssembler, layout: &RowLayout, batch: &mut Vec<u8>) -> Sq
     Ok(())
 }
 
+/// Returns the encoded row at the byte `offset` of `batch`, and advances that offset to the next.
+/// Panics if no row starts there.
+#[inline]
+pub fn read<'a>(batch: &'a [u8], offset: &mut usize) -> &'a [u8] {
+    let (length, rest) = batch[*offset..].split_first_chunk().expect("a row has a length");
+    let row = &rest[..u32::from_le_bytes(*length) as usize];
+    *offset += LENGTH_BYTES + row.len();
+    row
+}
+
 /// Returns the encoded rows in `batch`.
-pub fn rows(mut batch: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
-    std::iter::from_fn(move || {
-        let (length, rest) = batch.split_first_chunk::<LENGTH_BYTES>()?;
-        let row;
-        (row, batch) = rest.split_at(u32::from_le_bytes(*length) as usize);
-        Some(row)
-    })
+pub fn rows(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut offset = 0;
+    std::iter::from_fn(move || (offset < batch.len()).then(|| read(batch, &mut offset)))
 }

@@ -4,6 +4,8 @@
 //! Columns that are merely copied are not decoded unless they belong to a key. This only skips work:
 //! a row with anything else to check, or with a violation, is decoded and passes through all stages.
 
+use std::sync::Arc;
+
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::physical::TableScan;
@@ -30,6 +32,8 @@ pub struct RowBuilder<'p> {
     batch: RowCopies,
     /// The position of the next row in `batch`.
     next_row: usize,
+    /// The batch of packed rows, which takes the place of `batch`, and the offset of its next row.
+    packed: Option<(Arc<[u8]>, usize)>,
     /// For packed rows, the parameter that has the next batch.
     next_param: usize,
     /// The columns of the table's unique and foreign keys.
@@ -68,6 +72,7 @@ impl<'p> RowBuilder<'p> {
             source,
             batch: RowCopies::of(std::iter::empty()),
             next_row: 0,
+            packed: None,
             next_param: 0,
             key_columns: key_columns(rules.table, prepared),
             old: DerivedRow::default(),
@@ -132,20 +137,20 @@ impl<'p> RowBuilder<'p> {
             return false;
         };
         self.next_param += 1;
-        self.set_batch(RowCopies::of(packed_rows::rows(batch)));
-        context.slice.charge_rows(2 * self.batch.len());
+        self.packed = Some((batch.clone(), 0));
+        let rows = packed_rows::rows(batch).count();
+        context.slice.charge_rows(2 * rows);
         if context.reader.is_remote() {
-            announce_nextval(
-                self.new.computed.iter().map(|(_, expr)| expr),
-                self.batch.len(),
-                context,
-            );
+            announce_nextval(self.new.computed.iter().map(|(_, expr)| expr), rows, context);
         }
         true
     }
 
     pub fn has_next(&self) -> bool {
-        self.next_row < self.batch.len()
+        match &self.packed {
+            Some((batch, offset)) => *offset < batch.len(),
+            None => self.next_row < self.batch.len(),
+        }
     }
 
     /// Passes the change for the next row of the batch to `writer`.
@@ -155,8 +160,12 @@ impl<'p> RowBuilder<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let source = RowRef::new(&self.source, self.batch.row(self.next_row))?;
+        let row = match &mut self.packed {
+            Some((batch, offset)) => packed_rows::read(batch, offset),
+            None => self.batch.row(self.next_row),
+        };
         self.next_row += 1;
+        let source = RowRef::new(&self.source, row)?;
         let keys = self.key_columns.iter().copied();
         let old = match self.event {
             TriggerEvent::Insert => None,

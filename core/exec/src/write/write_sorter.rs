@@ -26,6 +26,8 @@ const RUN_BYTES: usize = 1 << 20;
 /// The number of key bytes in the integer by which a write is sorted. The rest is its position.
 const ABBREVIATED_BYTES: usize = 12;
 
+const _: () = assert!(RUN_WRITES < 1 << u16::BITS && BLOCK_BYTES_MAX < 1 << u16::BITS);
+
 /// A sorter of writes. All are pushed before the first is drained.
 #[derive(Debug, Default)]
 pub struct WriteSorter {
@@ -44,25 +46,34 @@ struct BucketBlocks {
     bytes: usize,
 }
 
-/// Writes in ascending order. The run with the smallest next write is the greatest.
+/// Some blocks of writes, with their order. The run with the smallest next write is the greatest.
 #[derive(Debug)]
 struct SortedRun {
-    writes: WriteBlock,
-    /// The byte offset of the next write, which exists.
+    blocks: Vec<WriteBlock>,
+    /// An entry for each write, in ascending order of their keys. It has the [abbreviated](abbreviate)
+    /// key, and in its lowest bits the index of the block and the byte offset there.
+    order: Vec<u128>,
+    /// The position in `order` of the next write, which exists.
     next: usize,
-    /// The [abbreviated](abbreviate) key of that write.
-    key: u128,
+}
+
+/// Returns the write in `blocks` that an `entry` of [`SortedRun::order`] points to.
+#[inline]
+fn write_of(blocks: &[WriteBlock], entry: u128) -> BlockWrite<'_> {
+    let (block, offset) = ((entry >> u16::BITS) as u16, entry as u16);
+    blocks[usize::from(block)].write_at(offset.into()).expect("an entry points to a write")
 }
 
 impl SortedRun {
     fn peek(&self) -> BlockWrite<'_> {
-        self.writes.write_at(self.next).expect("a run is not empty")
+        write_of(&self.blocks, self.order[self.next])
     }
 }
 
 impl Ord for SortedRun {
     fn cmp(&self, other: &SortedRun) -> Ordering {
-        other.key.cmp(&self.key).then_with(|| compare(other.peek().key, self.peek().key))
+        let key = |run: &SortedRun| run.order[run.next] >> u32::BITS;
+        key(other).cmp(&key(self)).then_with(|| compare(other.peek().key, self.peek().key))
     }
 }
 
@@ -125,16 +136,12 @@ impl WriteSorter {
                 continue;
             };
             let write = run.peek();
-            let size = write.size();
             output.push_copy(&write);
-            self.bytes -= size;
-            let next = run.next + size;
-            match run.writes.write_at(next).map(|write| abbreviate(write.key)) {
-                Some(key) => {
-                    let run = &mut *run;
-                    (run.next, run.key) = (next, key);
-                }
-                None => drop(PeekMut::pop(run)),
+            self.bytes -= write.size();
+            if run.next + 1 < run.order.len() {
+                run.next += 1;
+            } else {
+                PeekMut::pop(run);
             }
         }
         true
@@ -151,25 +158,24 @@ impl WriteSorter {
             blocks.push(block.finish());
         }
         // In the order of their arrival, writes that have ascended need no sorting.
-        let mut writes = Vec::with_capacity(count);
-        for block in blocks.iter().rev() {
-            block.append_writes(&mut writes);
+        blocks.reverse();
+        let mut order = Vec::with_capacity(count);
+        for (at, block) in blocks.iter().enumerate() {
+            // A write that is larger than `BLOCK_BYTES_MAX` has a block of its own.
+            let mut offset = 0;
+            for write in block.iter() {
+                order.push(abbreviate(write.key) | (at << u16::BITS | offset) as u128);
+                offset += write.size();
+            }
         }
-        let entry = |(at, write): (usize, &BlockWrite<'_>)| abbreviate(write.key) | at as u128;
-        let mut order: Vec<u128> = writes.iter().enumerate().map(entry).collect();
         order.sort_unstable();
-        let write_of = |entry: &u128| &writes[*entry as u32 as usize];
-        let mut run = BlockBuilder::with_capacity(bytes);
+        let key_of = |entry: &u128| write_of(&blocks, *entry).key;
         for tied in order.chunk_by_mut(|a, b| *a >> u32::BITS == *b >> u32::BITS) {
             if tied.len() > 1 {
-                tied.sort_unstable_by(|a, b| compare(write_of(a).key, write_of(b).key));
-            }
-            for entry in &*tied {
-                run.push_copy(write_of(entry));
+                tied.sort_unstable_by(|a, b| compare(key_of(a), key_of(b)));
             }
         }
-        let key = abbreviate(write_of(&order[0]).key);
-        self.runs.push(SortedRun { writes: run.finish(), next: 0, key });
+        self.runs.push(SortedRun { blocks, order, next: 0 });
         count
     }
 }

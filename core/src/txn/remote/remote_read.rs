@@ -5,7 +5,7 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
 use basalt_exec::time_slice::{SLICE_ROWS, SLICE_STEPS};
-use basalt_exec::{KeyProbe, PageRows, Reader, ScanPosition, ScanRequest, key_encoding};
+use basalt_exec::{KeyProbe, PageRows, Reader, ScanPosition, ScanRequest, ScanSink, key_encoding};
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{EvalContext, Expr};
@@ -20,6 +20,7 @@ use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Pins;
+use basalt_types::byte_arena::ByteArena;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
@@ -46,6 +47,10 @@ const RESPONSE_BYTES: usize = 4 << 20;
 const EMPTY_PAGES_MAX: usize = 100;
 /// The number of rows scanned between checks of the page size.
 const STEP_ROWS: usize = 16;
+/// The number of rows per step once a scan without a filter has found rows whose average size is
+/// below `BULK_ROW_BYTES_MAX`.
+const BULK_STEP_ROWS: usize = 256;
+const BULK_ROW_BYTES_MAX: usize = 512;
 /// The number of rows per step in a cold table. It is higher because each step searches the files
 /// again.
 const COLD_STEP_ROWS: usize = 256;
@@ -331,6 +336,25 @@ struct PageSize {
     min_rows: usize,
 }
 
+/// A consumer of scanned rows that copies them into an arena, if it has one.
+struct SharedRows<'a> {
+    rows: &'a mut Vec<Bytes>,
+    arena: Option<&'a mut ByteArena>,
+}
+
+impl ScanSink<'_> for SharedRows<'_> {
+    fn add(&mut self, row: &[u8]) {
+        self.rows.push(match &mut self.arena {
+            Some(arena) => arena.copy(row),
+            None => Bytes::copy_from_slice(row),
+        });
+    }
+
+    fn add_shared(&mut self, row: &Bytes) {
+        self.rows.push(row.clone());
+    }
+}
+
 /// Scans one page of the range in `request` from `position`, and applies its filter and then
 /// `retain`, which may remove further rows. Returns the page and the number of rows examined,
 /// which is about `size.rows` at most.
@@ -344,16 +368,22 @@ fn scan_page(
     let PageRows { count, counts_rejected } = position.page_rows.unwrap_or(PageRows::UNLIMITED);
     let (wanted, mut counted, mut last) = (count.max(1) as usize, 0, None);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
-    let layout = layout_of(request.table);
+    let (layout, mut arena) = (layout_of(request.table), ByteArena::default());
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
     let step_rows = if request.table.is_cold() { COLD_STEP_ROWS } else { STEP_ROWS }.min(size.rows);
     while !position.done && scanned < size.rows && bytes < PAGE_BYTES && counted < wanted {
         // The steps grow with the number of rows that the filter has rejected.
-        let step_rows = step_rows.min((wanted - counted).max(scanned - counted.min(scanned)));
+        let useful_rows = (wanted - counted).max(scanned - counted.min(scanned));
+        // The page keeps all rows of a bulk step, so they can share their allocations.
+        let is_bulk =
+            filter.is_none() && !request.table.is_cold() && bytes < scanned * BULK_ROW_BYTES_MAX;
+        let step_rows = if is_bulk { BULK_STEP_ROWS.min(size.rows - scanned) } else { step_rows };
+        let step_rows = step_rows.min(useful_rows);
         let mut step = Vec::with_capacity(step_rows);
-        scanned += match reader.scan(request, &mut position, step_rows, &mut step) {
+        let mut shared = SharedRows { rows: &mut step, arena: is_bulk.then_some(&mut arena) };
+        scanned += match reader.scan(request, &mut position, step_rows, &mut shared) {
             Err(_) if scanned > size.min_rows && reader.take_wait().is_some() => break,
             examined => examined?.max(1),
         };
