@@ -382,12 +382,28 @@ fn write_of_twice_the_limit_reads_its_source_once() {
                 world.run(Duration::from_millis(100));
             }
             let response = world.response(at, ConnId(1));
-            assert!(world.received(at, ConnId(1), expected), "{count} {placement} {sql}: {response:?}");
+            assert!(
+                world.received(at, ConnId(1), expected),
+                "{count} {placement} {sql}: {response:?}"
+            );
         }
         assert_eq!((marks(BATCHED), marks(OUTGROWN)), (3, 0), "{count} {placement} {options}");
         world.expect(at, ConnId(1), &[("update t set v = 0 where id % 50 = 0", "UPDATE 48")]);
         assert_eq!(marks(BATCHED), 3, "a small write was divided");
     }
+}
+
+#[test]
+fn oversized_write_leaves_its_memory_to_the_writes() {
+    let (mut world, mut held) = (sets_with_small_statements(1, "sharded", ""), 0);
+    world.query(0, ConnId(1), LOAD);
+    // The source has been read completely when the first batch is written.
+    while world.usage(0).locked_rows == 0 {
+        assert!(!world.is_ready(0, ConnId(1)), "{:?}", world.response(0, ConnId(1)));
+        held = world.usage(0).statement_bytes;
+        world.step();
+    }
+    assert!(held < 3 << 19, "the statement holds {held} bytes");
 }
 
 #[test]

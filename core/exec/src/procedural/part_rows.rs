@@ -26,6 +26,8 @@ use crate::{ExecContext, Memory, RowSink, Spool, is_deferrable_error};
 
 /// The limits of the successive pages. The last page has none.
 const PAGE_ROWS: [u64; 3] = [64, 1_024, 16_384];
+/// An oversized statement keeps the rows of its source in its memory limit divided by this number.
+const OVERSIZED_DIVISOR: usize = 8;
 
 /// One execution of a part.
 pub struct PartRows {
@@ -113,7 +115,12 @@ impl PartRows {
         {
             *plan = plan.clone().first_rows(*limit);
         }
-        let mut sink = PartSink::new(context.memory, self.is_read_once);
+        // The writes of an oversized statement need the memory more than its source does.
+        let kept_bytes_max = match sql_runner.statement().is_oversized() {
+            true => context.memory.limit() / OVERSIZED_DIVISOR,
+            false => usize::MAX,
+        };
+        let mut sink = PartSink::new(context.memory, self.is_read_once.then_some(kept_bytes_max));
         let is_lazy = sql_runner.statement().is_lazy();
         match sql_runner.read(&statement, &self.params, &mut sink) {
             Err(error) if is_lazy && is_deferrable_error(&error) => self.error = Some(error),
@@ -177,7 +184,9 @@ fn encode(row: &Row) -> bytes::Bytes {
 /// The destination of the rows of a page.
 struct PartSink<'a> {
     memory: &'a Memory,
-    may_spill: bool,
+    /// The size of `rows` at which further rows are spooled even if memory is not short, or `None`
+    /// if they are never spooled.
+    kept_bytes_max: Option<usize>,
     rows: Vec<Row>,
     /// The memory of `rows`, in bytes.
     bytes: usize,
@@ -186,8 +195,8 @@ struct PartSink<'a> {
 }
 
 impl<'a> PartSink<'a> {
-    fn new(memory: &'a Memory, may_spill: bool) -> PartSink<'a> {
-        PartSink { memory, may_spill, rows: Vec::new(), bytes: 0, spool: None }
+    fn new(memory: &'a Memory, kept_bytes_max: Option<usize>) -> PartSink<'a> {
+        PartSink { memory, kept_bytes_max, rows: Vec::new(), bytes: 0, spool: None }
     }
 }
 
@@ -205,7 +214,9 @@ impl RowSink for PartSink<'_> {
         self.memory.reserve(bytes)?;
         self.bytes += bytes;
         self.rows.push(values.to_vec());
-        if self.may_spill && self.memory.should_spill(self.bytes) {
+        if let Some(bytes_max) = self.kept_bytes_max
+            && (self.bytes > bytes_max || self.memory.should_spill(self.bytes))
+        {
             basalt_runtime::sometimes!("statement: the rows of a part are spooled");
             self.spool = self.memory.spool().map(|spool| (spool, Writer::new()));
         }
@@ -214,7 +225,7 @@ impl RowSink for PartSink<'_> {
 
     fn restart(&mut self) {
         self.memory.release(self.bytes);
-        *self = PartSink::new(self.memory, self.may_spill);
+        *self = PartSink::new(self.memory, self.kept_bytes_max);
     }
 
     fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
