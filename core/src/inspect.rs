@@ -187,6 +187,11 @@ impl State {
             Phase::Running if self.memory.replica.is_full => {
                 "a higher --memory, for the rows of its replica set"
             }
+            Phase::Running
+                if self.replicas.groups().any(|of| of.node().last_unloaded().is_some()) =>
+            {
+                "the replay of its log"
+            }
             Phase::Running => {
                 match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
                     Some(diagnosis) => return Some(diagnosis),

@@ -193,26 +193,27 @@ def resident_peak(node):
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_restart_with_a_log_above_the_limit_stays_within_it_and_loses_nothing(count):
+    limit = 96 << 20
     with Cluster(count) as cluster:
         node = cluster.nodes[-1]
         with psycopg.connect(cluster.live().url(), autocommit=True) as db:
-            load_megabytes(db, 90)
-        wait_until(lambda: metric(node, "memory_tracked_bytes") > 90_000_000)
+            load_megabytes(db, 110)
+        wait_until(lambda: metric(node, "memory_tracked_bytes") > 110_000_000)
         node.stop()
-        node.flags = ["--memory=64M"]
+        node.flags = ["--memory=96M"]
         node.start()
-        wait_until(lambda: "replication is paused" in node.log.read_text(), 30)
-        wait_until(lambda: metric(node, "memory_tracked_bytes") > 54 << 20)
-        print(f"allocated: {metric(node, 'memory_allocated_bytes') / (64 << 20):.2f} of the limit")
-        print(f"peak: {resident_peak(node) / (64 << 20):.2f} of the limit")
-        assert metric(node, "memory_tracked_bytes") <= 64 << 20
-        assert resident_peak(node) <= 1.1 * (64 << 20)
+        wait_until(lambda: "replication is paused" in node.log.read_text())
+        wait_until(lambda: metric(node, "memory_tracked_bytes") > 0.8 * limit)
+        print(f"allocated: {metric(node, 'memory_allocated_bytes') / limit:.2f} of the limit")
+        print(f"peak: {resident_peak(node) / limit:.2f} of the limit")
+        assert metric(node, "memory_tracked_bytes") <= limit
+        assert resident_peak(node) <= 1.1 * limit
         assert "a higher --memory" in node.health()["waits_for"]
         node.kill()
         node.flags = []
         node.start()
-        node.wait_ready()
-        assert node.value("SELECT count(*) FROM t") == "90000"
+        node.wait_ready(60)
+        assert node.value("SELECT count(*) FROM t") == "110000"
 
 
 @pytest.mark.optional

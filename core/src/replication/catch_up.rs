@@ -133,7 +133,7 @@ async fn serve(instance: InstanceHandle, group: GroupId, follower: InstanceId) {
             Step::Stop => break,
         };
         cursor.forget_through(matched);
-        let read = cursor.read(&instance, group, next).await;
+        let read = cursor.read(&instance, group, next, READ_BYTES).await;
         let state = &mut *instance.borrow_mut();
         let Some(member) = state.replicas.group_mut(group) else { break };
         match read {
@@ -170,13 +170,14 @@ impl Cursor {
         }
     }
 
-    /// Reads one block, and returns its entries of `group` from `next` on that are not in memory.
-    /// There may be none, in which case the next call continues with the following block.
+    /// Reads one block of about `bytes`, and returns its entries of `group` from `next` on that are
+    /// not in memory. There may be none, in which case the next call continues with the next block.
     pub async fn read(
         &mut self,
         instance: &InstanceHandle,
         group: GroupId,
         next: LogIndex,
+        bytes: usize,
     ) -> Result<Vec<Entry>, String> {
         let (disk, extent) = {
             let state = instance.borrow();
@@ -186,7 +187,7 @@ impl Cursor {
             let extent = marked.max(wal.seek(group, next)).and_then(|at| wal.extent_at(at));
             (state.env.disk.clone(), extent.ok_or_else(|| format!("entry {next} is missing"))?)
         };
-        let bytes = if basalt_runtime::buggify!("catch-up: small reads") { 0 } else { READ_BYTES };
+        let bytes = if basalt_runtime::buggify!("catch-up: small reads") { 0 } else { bytes };
         let read = extent.read(&disk, group, bytes).await;
         let (found, end) = read.map_err(|error| error.to_string())?;
         let state = instance.borrow();

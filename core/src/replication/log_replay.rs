@@ -10,6 +10,7 @@
 //! fast as the replica applies them. A replica whose rows outgrow a lowered limit therefore holds no
 //! log while it waits. Meanwhile it votes and accepts a snapshot, but it does not campaign.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
@@ -21,6 +22,9 @@ use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
+/// A block takes the memory limit divided by this number, within `BLOCK_BYTES`. Two are in memory.
+const BLOCK_DIVISOR: u64 = 64;
+const BLOCK_BYTES: RangeInclusive<u64> = 256 << 10..=4 << 20;
 /// The pause of the task while the replica applies the entries that it has.
 const APPLY_PAUSE: Duration = Duration::from_millis(1);
 
@@ -28,6 +32,8 @@ const APPLY_PAUSE: Duration = Duration::from_millis(1);
 /// cannot be read, so that its next start decides whether the WAL is damaged.
 pub async fn replay_unloaded(instance: InstanceHandle, group: GroupId) {
     let (mut cursor, mut block_start) = (Cursor::default(), LogIndex(0));
+    let share = instance.borrow().env.config.limits.memory / BLOCK_DIVISOR;
+    let block_bytes = share.clamp(*BLOCK_BYTES.start(), *BLOCK_BYTES.end()) as usize;
     loop {
         let step = next_step(&instance.borrow(), block_start);
         let next = match step {
@@ -40,7 +46,7 @@ pub async fn replay_unloaded(instance: InstanceHandle, group: GroupId) {
         };
         basalt_runtime::sometimes!("boot: the log is replayed from the WAL");
         cursor.forget_through(next);
-        let read = cursor.read(&instance, group, next).await;
+        let read = cursor.read(&instance, group, next, block_bytes).await;
         let state = &mut *instance.borrow_mut();
         // A snapshot from the leader may have replaced the entries in the meantime.
         if next_step(state, LogIndex(0)) != Step::Read(next) {
