@@ -49,8 +49,3 @@ pub mod world;
 
 #[cfg(test)]
 mod tests;
-
-/// Returns whether the checks that are being calibrated report their findings.
-fn is_trial() -> bool {
-    std::env::var_os("BASALT_SIM_TRIAL").is_some()
-}

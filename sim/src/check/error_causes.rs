@@ -6,7 +6,9 @@
 //!
 //! | cause | explains |
 //! |---|---|
-//! | a fault or a change of leader that touched a participant | any other error and any unknown outcome |
+//! | a fault or a change of leader that touched a participant | a lost connection, and any error after a long wait |
+//! | its start or end, just before or during the request | also an immediate 08007 or abort |
+//! | a replica set that was unavailable just then | also an immediate 57P03 |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | a failure of the object store of backups | the 58030 that reports it |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
@@ -14,10 +16,12 @@
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
-//! | a concurrent write to the named row, or else to the same table | 40001 and 40P01, if the operation can conflict |
+//! | a concurrent write to the named row or table | 40001, if the operation can conflict |
+//! | a cycle of waits that the instances have shown | the 40P01 that names it |
 //! | a concurrent write that may have been flushed | a 40001 that says so |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
 //! | a low resource limit | its own errors |
+//! | a participant with less free memory than the request needs | the 53200 of the row limit |
 //! | a concurrent cancellation, or a statement timeout that the operation outlasted | 57014, which nothing else explains |
 //!
 //! The participants of a request are the instance that received it, the instances that this one has
@@ -26,7 +30,7 @@
 //! that is known to be down is not called, so it also participates if the error names it.
 //!
 //! No fault explains the claim of a conflict: a row that an error names needs a writer, and a
-//! failed `COMMIT` must name a row unless buckets have moved. Faults of wall clocks explain
+//! conflict that gives no [cause](Claim) is a failure. Faults of wall clocks explain
 //! nothing. The requests of all workloads are judged by the same rules.
 //!
 //! A query cannot have an unknown outcome, and a `READ ONLY` transaction cannot conflict with a write.
@@ -129,18 +133,17 @@ pub struct ErrorCauses {
     /// Whether tables can be cold, or writes can be spilled and then deferred.
     has_flushes: bool,
     has_redundant_writes: bool,
+    has_follower_reads: bool,
     /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
     has_recovery: bool,
     /// Whether a client sets a statement timeout in order to probe a replica set that is down.
     has_catalog_outage: bool,
     latency_ns: u64,
-    /// The time that the cluster needs to replace a leader, and to tell every instance.
-    failover_ns: u64,
+    /// The time within which every instance notices a change of leader or a failure.
+    notice_ns: u64,
     /// How long a disturbance may have aftereffects: a failover, and the resolution of the
     /// transactions that it has left in doubt.
     grace_ns: u64,
-    seed: u64,
-    previous: super::previous::ErrorCauses,
     requests: Vec<RequestRecord>,
 }
 
@@ -170,17 +173,11 @@ impl ErrorCauses {
         let options = plan.session_options();
         let (timeouts, latency_ns) =
             (ServerTimeouts::of(&plan.limits), plan.topology.latency_ns_max());
-        let failover_ns = 2 * plan.election_ms() * 1_000_000 + SPREAD_HOPS * latency_ns;
+        let notice_ns = plan.election_ms() * 1_000_000 + SPREAD_HOPS * latency_ns;
         ErrorCauses {
-            seed: plan.seed,
-            previous: super::previous::ErrorCauses::new(
-                plan,
-                disturbances.clone(),
-                requests.clone(),
-            ),
             disturbances,
-            failover_ns,
-            grace_ns: failover_ns + timeouts.in_doubt_ms * 1_000_000,
+            notice_ns,
+            grace_ns: notice_ns + (plan.election_ms() + timeouts.in_doubt_ms) * 1_000_000,
             timeouts: (!plan.faults.is_empty()).then_some(timeouts),
             tight_limit: options.tight_limit,
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
@@ -196,6 +193,7 @@ impl ErrorCauses {
                 .any(|limit| plan.limits.contains_key(limit))
                 || plan.has(Feature::Maintenance),
             has_redundant_writes: plan.has(Feature::RedundantWrites),
+            has_follower_reads: plan.has(Feature::FollowerReads),
             has_recovery: plan.has(Feature::QuorumLoss),
             has_catalog_outage: plan.has(Feature::CatalogOutage),
             latency_ns,
@@ -205,9 +203,6 @@ impl ErrorCauses {
 
     /// Checks that every error and unknown outcome has a cause, and counts the causes.
     pub fn check(&self) -> Result<(), String> {
-        if !crate::is_trial() && !cfg!(test) {
-            return self.previous.check();
-        }
         let faults = self.fault_periods();
         self.offer_invented_errors(&faults);
         for request in &self.requests {
@@ -215,14 +210,6 @@ impl ErrorCauses {
             let Some(cause) = self.cause_of(request, error, &faults) else {
                 let [from_ms, until_ms] =
                     [request.from_ns, request.until_ns].map(|ns| ns / 1_000_000);
-                if crate::is_trial() {
-                    eprintln!(
-                        "UNEXPLAINED {} {} {from_ms}..{until_ms} {error} || {request}",
-                        self.seed,
-                        request.workload.name()
-                    );
-                    continue;
-                }
                 return Err(format!(
                     "c{client} {request} failed between {from_ms} and {until_ms} ms without a cause: {error}"
                 ));
@@ -411,30 +398,11 @@ impl ErrorCauses {
             self.timeouts.is_some_and(|of| lasted_ms >= of.leader_wait_ms / LEADER_WAIT_DIVISOR);
         let participants = self.participants(request, is_slow);
         let is_disturbed = self.is_disturbed(request, code, &participants);
-        if crate::is_trial() {
-            let gap = |ns: Option<u64>| {
-                ns.map_or(-1, |ns| (during.from_ns.saturating_sub(ns) / 1_000_000) as i64)
-            };
-            eprintln!(
-                "T {} {} {lasted_ms} {} {} {} {} {} {} {} {} {}",
-                self.seed,
-                self.requests.iter().any(|own| std::ptr::eq(own, request)),
-                self.timeouts.map_or(0, |of| of.leader_wait_ms),
-                self.failover_ns / 1_000_000,
-                self.grace_ns / 1_000_000,
-                gap(self.disturbances.touched_until(&participants, during.until_ns)),
-                gap(self.unavailable_until(request, &participants)),
-                gap(self.disturbances.last_change(&participants, during.until_ns)),
-                self.disturbances
-                    .least_free_memory(&participants, during)
-                    .map_or(-1, |bytes| bytes as i64),
-                request.workload.name(),
-                error.replace('\n', " "),
-            );
-        }
         let is_recent = |ns: Option<u64>| {
-            ns.is_some_and(|ns| ns.saturating_add(self.failover_ns) >= during.from_ns)
+            ns.is_some_and(|ns| ns.saturating_add(self.notice_ns) >= during.from_ns)
         };
+        let follows_change =
+            || is_recent(self.disturbances.last_change(&participants, during.until_ns));
         let has_struck = |kinds| {
             is_disturbed && self.disturbances.has_struck(kinds, &participants, during.until_ns)
         };
@@ -451,9 +419,7 @@ impl ErrorCauses {
             // A request waits for a leader, unless it is known that there is none.
             "57P03" if !is_slow => is_recent(self.unavailable_until(request, &participants)),
             // A caller waits for its response, unless something ends the call.
-            "08007" if !is_slow && !self.is_interrupted(request, faults) => {
-                is_recent(self.disturbances.last_change(&participants, during.until_ns))
-            }
+            "08007" if !is_slow && !self.is_interrupted(request, faults) => follows_change(),
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
@@ -478,6 +444,9 @@ impl ErrorCauses {
                 return Some(Waiver::ResourceLimit);
             }
             _ if CONFLICTS.contains(&code) => {
+                // A replica can lag, and lose its snapshots, for as long as it is disturbed.
+                let is_sudden = !is_slow && !self.has_follower_reads;
+                let is_disturbed = is_disturbed && (!is_sudden || follows_change());
                 return self.cause_of_conflict(request, error, is_disturbed, faults);
             }
             // The workload itself checks that another client has claimed the lock.
@@ -499,7 +468,7 @@ impl ErrorCauses {
     }
 
     /// Returns the cause of a serialization failure or a deadlock. `is_disturbed` is whether a
-    /// fault has touched a participant.
+    /// fault may have aborted the transaction.
     fn cause_of_conflict(
         &self,
         request: &RequestRecord,
@@ -767,11 +736,8 @@ mod tests {
     }
 
     fn after_fault_at(second: u64) -> ErrorCauses {
-        let mut causes = ErrorCauses {
-            failover_ns: SECOND_NS,
-            grace_ns: 2 * SECOND_NS,
-            ..ErrorCauses::default()
-        };
+        let mut causes =
+            ErrorCauses { notice_ns: SECOND_NS, grace_ns: 2 * SECOND_NS, ..ErrorCauses::default() };
         causes.disturbances.instance_is_disturbed(second * SECOND_NS, Some(0));
         causes.disturbances.cluster_is_steady((second + 1) * SECOND_NS);
         causes

@@ -18,7 +18,6 @@ mod linearizability;
 mod memory;
 mod outcomes;
 mod possible_states;
-mod previous;
 mod raft;
 mod replicas;
 mod sequences_fk;
@@ -79,6 +78,7 @@ checks! {
     Upgrade "upgrade" "the old release can run until every member has had the new one";
     Liveness "liveness" "all clients finish once the cluster or a quorum has healed";
     ResponseTime "answers" "responses arrive in time after healing, and from spared replica sets";
+    Reports "reports" "readiness, alerts and views report exactly the conditions that hold";
     Memory "memory" "rows and sessions are within their memory limits in every turn";
     Resources "resources" "queues are empty when idle";
     Turns "turns" "turns are short; leaders do not change without faults";

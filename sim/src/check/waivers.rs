@@ -89,6 +89,7 @@ const AMNESIA: &[Check] = &[
     Check::Errors,
     Check::Visibility,
     Check::Liveness,
+    Check::Reports,
 ];
 const STALE_READS: &[Check] = &[
     Check::Leases,

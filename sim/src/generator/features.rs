@@ -101,7 +101,6 @@ pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
     // The readers of the feed and of its snapshots see windows that no writer sees, so they join
     // every sharded run with faults that can have them.
     if selection.chosen.contains(&Sharded)
-        && crate::is_trial()
         && !selection.chosen.contains(&Calm)
         && !recipe.without.contains(&Feed)
     {

@@ -49,7 +49,7 @@ fn weight(kind: FaultKind, plan: &Plan) -> usize {
             8
         }
         // Clients that expect no shortage of memory must not depend on the replica.
-        ProcessLowMemory => 3 * usize::from(can_spare_replica && is_alone && crate::is_trial()),
+        ProcessLowMemory => 3 * usize::from(can_spare_replica && is_alone),
         // A change of leader before the rollback is noticed could lose commits.
         ProcessRolledBack => {
             3 * usize::from(

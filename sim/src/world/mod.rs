@@ -460,12 +460,6 @@ impl<'a> World<'a> {
         }
     }
 
-    fn trial(&self, message: String) {
-        if crate::is_trial() {
-            eprintln!("TRIAL {} at {}: {message}", self.plan.seed, self.now_ns / 1_000_000);
-        }
-    }
-
     fn take_failure(&mut self) {
         if let Some(failure) = self.monitor.take_failure() {
             self.fail(failure.check, failure.message);

@@ -305,26 +305,18 @@ impl World<'_> {
             // messages into links that remain broken.
             healthy_ns = healthy_ns.max(self.network.last_replay_ns);
         }
-        let is_late = |id: u16, workload: Feature, wait: Wait| {
-            let bound_ns = match workload {
-                _ if wait.op.is_some() => RESPONSE_NS_MAX,
-                // Simulated time passes after each time slice.
-                _ if self.plan.has(Feature::SmallSlices) => SLICED_RESPONSE_NS_MAX,
-                _ => RESPONSE_NS_MAX,
-            };
+        let is_late = |id: u16, wait: Wait| {
+            // Simulated time passes after each time slice.
+            let is_sliced = wait.op.is_none() && self.plan.has(Feature::SmallSlices);
+            let bound_ns = if is_sliced { SLICED_RESPONSE_NS_MAX } else { RESPONSE_NS_MAX };
             let waited_ns = self.now_ns.saturating_sub(wait.since_ns.max(healthy_ns));
-            let is_late = (wait.op.is_some() || self.live_connection_of(id).is_some())
+            (wait.op.is_some() || self.live_connection_of(id).is_some())
                 && waited_ns > bound_ns
-                && (waited_ns > lock_queue_ns(self.plan) || !self.is_lock_queue_moving());
-            if is_late && wait.op.is_none() && workload != Feature::Shared {
-                self.trial(format!("late {} {}", workload.name(), waited_ns / 1_000_000));
-                return false;
-            }
-            is_late
+                && (waited_ns > lock_queue_ns(self.plan) || !self.is_lock_queue_moving())
         };
-        let late = self.clients().find(|(id, client)| {
-            client.wait().is_some_and(|wait| is_late(*id, client.workload, wait))
-        });
+        let late = self
+            .clients()
+            .find(|(id, client)| client.wait().is_some_and(|wait| is_late(*id, wait)));
         if let Some((id, client)) = late {
             let message =
                 format!("no response for c{id} in a healthy cluster: {}", client.describe());
@@ -564,8 +556,8 @@ impl World<'_> {
             excess = excess.or(found.map(|found| (host.config.node, *found)));
         }
         let is_late = self.now_ns >= since_ns + QUIESCE_MAX_NS;
-        match (excess, self.straggler().or_else(|| self.lasting_alert(since_ns))) {
-            (Some((node, (name, value, bound))), _) if is_late => {
+        match (excess, self.straggler(), self.lasting_alert()) {
+            (Some((node, (name, value, bound))), ..) if is_late => {
                 let process = self.hosts[usize::from(node)].process.as_ref();
                 let activity = process
                     .map_or_else(String::new, |process| process.node.instance.describe_activity());
@@ -574,10 +566,13 @@ impl World<'_> {
                     format!("n{node}: {name}: {value} when idle, bound {bound}; {activity}");
                 self.fail(Check::Resources, message);
             }
-            (None, Some(straggler)) if is_late => {
+            (None, Some(straggler), _) if is_late => {
                 self.fail_liveness(&format!("replicas did not converge when idle: {straggler}"));
             }
-            (None, None) => {
+            (None, None, Some(alert)) if is_late => {
+                self.fail(Check::Reports, format!("a healthy cluster still reports: {alert}"));
+            }
+            (None, None, None) => {
                 self.phase = Phase::Over;
                 let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
                 self.monitor.check_global_indexes(processes.map(|process| &process.node.instance));

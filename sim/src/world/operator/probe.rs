@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, TransactionId};
 
+use crate::check::Check;
 use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::feature::Feature;
 use crate::plan::{Limit, ServerTimeouts};
@@ -26,9 +27,8 @@ const REPORT_PERIODS: u64 = 12;
 type Cause = (&'static str, fn(FaultKind) -> bool);
 
 /// The alerts that end by themselves once the faults have.
-const PASSING_ALERTS: [Cause; 9] = [
+const PASSING_ALERTS: [Cause; 8] = [
     ("has no leader", FaultKind::may_cause_errors),
-    ("replicas online", FaultKind::may_cause_errors),
     ("has been unreachable", FaultKind::may_cause_errors),
     ("is Offline", FaultKind::may_cause_errors),
     ("is degraded", FaultKind::may_cause_errors),
@@ -86,18 +86,17 @@ impl World<'_> {
         let earlier = std::mem::take(&mut self.operator.probe.omissions);
         for omission in omissions {
             let since_ns = earlier.get(&omission).copied().unwrap_or(self.now_ns);
-            if self.now_ns > since_ns + self.notice_ns() / 2 {
-                self.trial(format!(
-                    "{omission:?} for {} of {}",
-                    self.now_ns - since_ns,
-                    self.notice_ns()
-                ));
+            if self.now_ns > since_ns + self.notice_ns() {
+                self.fail(
+                    Check::Reports,
+                    format!("since {} ms: {omission:?}", since_ns / 1_000_000),
+                );
             }
             self.operator.probe.omissions.insert(omission, since_ns);
         }
         for alert in self.ring_alerts() {
             if !self.has_cause(&alert) {
-                self.trial(format!("no fault explains the alert: {alert}"));
+                self.fail(Check::Reports, format!("no fault explains the alert: {alert}"));
             }
             let is_tight = self.plan.limits.contains_key(&Limit::MemoryBytes);
             self.operator.has_given_up |= is_tight && alert.contains("has stalled");
@@ -174,18 +173,13 @@ impl World<'_> {
         })
     }
 
-    /// Describes an alert that should have ended, if all instances have survived intact.
-    pub(in crate::world) fn lasting_alert(&self, since_ns: u64) -> Option<String> {
+    /// Returns an alert that should have ended, if all instances have survived intact.
+    pub(in crate::world) fn lasting_alert(&self) -> Option<String> {
         let is_intact = self.healthy_since().is_some()
             && self.plan.faults.iter().all(|fault| fault.kind.damage() == Damage::None);
         let is_passing =
             |alert: &String| PASSING_ALERTS.iter().any(|(phrase, _)| alert.contains(phrase));
-        let alert = self.ring_alerts().into_iter().find(is_passing).filter(|_| is_intact)?;
-        if self.now_ns > since_ns + 10_000_000_000 {
-            self.trial(format!("lasting: {alert}"));
-            return None;
-        }
-        Some(format!("the status still says: {alert}")).filter(|_| crate::is_trial())
+        self.ring_alerts().into_iter().find(is_passing).filter(|_| is_intact)
     }
 }
 

@@ -73,10 +73,9 @@ impl World<'_> {
         }
         let intact = log_ends(self.recover(host, |_| {}));
         if damaged.iter().zip(&intact).any(|(end, expected)| end < expected) {
-            self.trial(format!(
-                "n{} would start with the logs {damaged:?} of {intact:?}",
-                host + 1
-            ));
+            let message =
+                format!("n{} would start with the logs {damaged:?} of {intact:?}", host + 1);
+            self.fail(Check::Identity, message);
         }
     }
 
