@@ -21,7 +21,7 @@ const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
 const OBJECT_AGGREGATES: [u32; 4] = [3197, 3270, 6281, 6289];
-const STRICT_OBJECT_AGGREGATES: [u32; 2] = [6280, 6288];
+const STRICT_OBJECT_AGGREGATES: [u32; 4] = [6280, 6282, 6288, 6290];
 const STRICT_ARRAY_AGGREGATES: [u32; 2] = [6276, 6284];
 const ARRAY_AGGREGATES: [u32; 2] = [3175, 3267];
 
@@ -92,6 +92,16 @@ impl ExprBuilder {
             args.push(if at % 2 == 0 { self.json_key(arg)? } else { self.json_scalar(arg)? });
         }
         call(standard::OBJECT, args)
+    }
+
+    /// Returns `value`, or NULL if it is a JSON null. In a `jsonb` object, `ABSENT ON NULL` omits both.
+    pub fn without_json_null(&mut self, value: Expr) -> SqlResult<Expr> {
+        if !matches!(value.ty(), SqlType::Json | SqlType::Jsonb) {
+            return Ok(value);
+        }
+        let left = Box::new(self.coerce(value, SqlType::Jsonb, -1, CastContext::Explicit)?);
+        let right = Box::new(Expr::constant(Datum::text("null"), SqlType::Jsonb));
+        Ok(Expr::NullIf { left, right })
     }
 
     /// Builds `JSON_ARRAY` with a result of type `json`.
@@ -199,11 +209,15 @@ impl ExprBuilder {
         } else if STRICT_ARRAY_AGGREGATES.contains(&aggregate.oid) {
             self.call_with_type_oid(STRICT_ELEMENT, args[0].clone())?
         } else if STRICT_OBJECT_AGGREGATES.contains(&aggregate.oid) {
-            let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
-            call(STRICT_PAIR, vec![key, self.json_scalar(value)?])?
-        } else if standard::UNIQUE_STRICT_AGGREGATES.contains(&aggregate.oid) {
-            let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
-            call(PAIR, vec![key, self.json_array(vec![value], true)?])?
+            let (key, mut value) = (self.json_key(args[0].clone())?, args[1].clone());
+            if aggregate.result == SqlType::Jsonb {
+                value = self.without_json_null(value)?;
+            }
+            if standard::UNIQUE_STRICT_AGGREGATES.contains(&aggregate.oid) {
+                call(PAIR, vec![key, self.json_array(vec![value], true)?])?
+            } else {
+                call(STRICT_PAIR, vec![key, self.json_scalar(value)?])?
+            }
         } else if OBJECT_AGGREGATES.contains(&aggregate.oid) {
             let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
             call(PAIR, vec![key, self.call_with_type_oid(TO_VALUE, value)?])?

@@ -112,6 +112,15 @@ impl Binder<'_> {
                     args.push(self.json_argument(&member.value, next(operands))?);
                 }
                 let has_jsonb = args.iter().any(|arg| arg.ty() == SqlType::Jsonb);
+                let returns_jsonb = match &options.returning {
+                    Some(name) => self.resolve_type(name)?.ty == SqlType::Jsonb,
+                    None => has_jsonb,
+                };
+                if returns_jsonb && options.omits_nulls {
+                    for value in args.iter_mut().skip(1).step_by(2) {
+                        *value = self.exprs.without_json_null(value.clone())?;
+                    }
+                }
                 let object =
                     self.exprs.json_object(args, options.omits_nulls, options.has_unique_keys)?;
                 self.constructed(object, has_jsonb, options.returning.as_ref())?
