@@ -12,6 +12,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CaseArm, CompareOp, Expr, HIDDEN_KEY, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
 use basalt_types::schema::ColumnDef;
+use basalt_types::stored_tree::Dependency;
 use basalt_types::{Datum, SqlType};
 
 use super::row_values::column_ref;
@@ -92,6 +93,14 @@ impl Binder<'_> {
             && scope.columns[index].qualified_only
         {
             self.require_system_column(scope, first);
+            // A view that reads the column keeps `row_versions` from being turned off.
+            if let Some((relation, _)) = scope.columns[first].origin
+                && let Some(table) = self.context.catalog.table(relation)
+                && let Some(position) = table.columns.iter().position(ColumnDef::is_row_version)
+                && let Some(id) = table.column_ids().nth(position)
+            {
+                self.record_dependency(Dependency::Column { relation, id });
+            }
             return Some(Ok(column_ref(at, index, span)));
         }
         if name == XMAX
