@@ -12,6 +12,11 @@ use crate::spill::spool::{Spool, SpoolSpace};
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
+/// The ratios of an account's limit and of its budget's free memory to [`Memory::buffer_bytes`], and
+/// the size in bytes below which a lack of free memory does not shrink that.
+const BUFFERS_PER_LIMIT: usize = 8;
+const BUFFERS_PER_FREE: usize = 6;
+const BUFFER_BYTES_MIN: usize = 256 << 10;
 /// Prevents small operators from spilling. An operator spills only if it holds more than
 /// `1 / MIN_SPILL_DIVISOR` of the spill threshold, regardless of the memory that other operators
 /// hold.
@@ -113,6 +118,13 @@ impl Memory {
     /// Returns the number of bytes that the account can reserve in all.
     pub fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// Returns the size in bytes of each of the few buffers through which a large write passes its
+    /// rows. It shrinks with the free memory of the budget.
+    pub fn buffer_bytes(&self) -> usize {
+        let share = (self.budget.free() / BUFFERS_PER_FREE).max(BUFFER_BYTES_MIN);
+        share.min(self.limit / BUFFERS_PER_LIMIT)
     }
 
     /// Returns the spill configuration, or `None` if operators must fail instead of spilling.

@@ -467,6 +467,23 @@ fn after_triggers_fire_for_rows_that_take_most_of_the_memory() {
 }
 
 #[test]
+fn large_update_shrinks_its_batches_to_the_memory_of_all_sessions() {
+    let mut world = World::new();
+    world.add_with(|config| {
+        config.limits = Limits { working_memory: 8 << 20, buckets: 30, ..config.limits.clone() };
+    });
+    world.run(Duration::from_secs(3));
+    let mut session = Session::in_world(world);
+    session.expect("create table t (id int primary key, v int, note text)", "CREATE TABLE");
+    for first in (0..6_000).step_by(300) {
+        let rows = format!("generate_series({first}, {first} + 299) g");
+        session.expect(&format!("insert into t select g, 0, repeat('x', 2000) from {rows}"), "300");
+    }
+    session.expect("update t set v = v + 1", "UPDATE 6000");
+    session.expect(TOTALS, "6000 | 6000\n");
+}
+
+#[test]
 fn rows_of_a_truncated_table_are_not_locked() {
     let mut session = small_replica_set(1);
     for level in ["serializable", "read committed"] {

@@ -26,8 +26,6 @@ use crate::{ExecContext, Memory, RowSink, Spool, is_deferrable_error};
 
 /// The limits of the successive pages. The last page has none.
 const PAGE_ROWS: [u64; 3] = [64, 1_024, 16_384];
-/// An oversized statement keeps the rows of its source in its memory limit divided by this number.
-const OVERSIZED_DIVISOR: usize = 8;
 
 /// One execution of a part.
 pub struct PartRows {
@@ -117,7 +115,7 @@ impl PartRows {
         }
         // The writes of an oversized statement need the memory more than its source does.
         let kept_bytes_max = match sql_runner.statement().is_oversized() {
-            true => context.memory.limit() / OVERSIZED_DIVISOR,
+            true => context.memory.buffer_bytes(),
             false => usize::MAX,
         };
         let mut sink = PartSink::new(context.memory, self.is_read_once.then_some(kept_bytes_max));

@@ -13,10 +13,6 @@ use crate::ExecContext;
 use crate::operator::Row;
 use crate::spill::row_store::RowStore;
 
-/// A list keeps the statement's memory limit divided by this number in memory. The rest is for the
-/// batches of writes and for the queue of triggers.
-const MEMORY_DIVISOR: usize = 8;
-
 /// A list of changes of one kind. It can be used only in a procedural statement.
 pub(super) struct ChangeList {
     event: TriggerEvent,
@@ -40,7 +36,7 @@ impl ChangeList {
             [change.old.unwrap_or_default(), change.new.unwrap_or_default()].concat(),
             memory,
         )?;
-        rows.spill_above(memory.limit() / MEMORY_DIVISOR, memory);
+        rows.spill_above(memory.buffer_bytes(), memory);
         wait_for(context, || rows.poll_flush(memory))
     }
 

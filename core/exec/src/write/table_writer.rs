@@ -24,11 +24,9 @@ use crate::operator::Row;
 use crate::procedural::PendingWrites;
 use crate::{ExecContext, Memory};
 
-/// The maximum size of a procedural statement's batch of changes, in bytes and as a fraction of its
-/// memory limit. Each batch visits all buckets, so a few large batches cost less than many small
+/// The maximum size of a procedural statement's batch of changes, in bytes. Each batch visits all buckets, so a few large batches cost less than many small
 /// ones.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-const BATCHES_PER_LIMIT: usize = 8;
 /// The size in bytes up to which the keys of a command are checked together under any memory limit.
 const DEPENDENT_BATCH_BYTES_MIN: usize = 256 << 10;
 /// The number of a writer's first rows, after any of which the simulator may end a batch.
@@ -515,7 +513,7 @@ pub(super) fn upsert(
 
 /// Returns the size of the rows at which a procedural statement writes a batch.
 pub(super) fn batch_bytes(memory: &Memory) -> usize {
-    BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
+    BATCH_BYTES_MAX.min(memory.buffer_bytes())
 }
 
 /// Writes the queued changes of a command whose rows may take each other's keys, but only if the

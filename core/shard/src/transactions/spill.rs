@@ -34,8 +34,9 @@ const LOCKED_SPILL_DIVISOR: u64 = 4;
 /// commit that has spilled nothing needs room for two more copies of them.
 const FREE_MEMORY_DIVISOR: u64 = 4;
 /// However little memory is free, a transaction spills no less than the usual size divided by this
-/// number.
+/// number, or than `SMALLEST_SPILL_BYTES_MAX` if that is less.
 const SMALLEST_SPILL_DIVISOR: u64 = 8;
+const SMALLEST_SPILL_BYTES_MAX: u64 = 4 << 20;
 
 impl OpenTransaction {
     /// Checks that releasing locks has not let another transaction change a written row. Fails with
@@ -70,8 +71,8 @@ impl OpenTransaction {
         let others = (self.memory.used() as u64).saturating_sub(self.writes.bytes());
         let allowed = (self.memory.limit() as u64).saturating_sub(others) / 3 * 2;
         let share = allowed.min(free.saturating_add(buffered) / FREE_MEMORY_DIVISOR);
-        if buffered >= share.clamp(limits.writes / SMALLEST_SPILL_DIVISOR, limits.writes) / divisor
-        {
+        let smallest = (limits.writes / SMALLEST_SPILL_DIVISOR).min(SMALLEST_SPILL_BYTES_MAX);
+        if buffered >= share.clamp(smallest, limits.writes) / divisor {
             return tables().max().map(|(_, table)| table);
         }
         let is_partly_spilled =
