@@ -95,6 +95,8 @@ pub struct NewDatabase {
     /// The last batch that truncates or rewrites each table, if any, as the number of its object and
     /// its index there.
     pub emptied: BTreeMap<TableId, (u64, u32)>,
+    /// Whether to check only that the database can be created.
+    pub is_trial: bool,
 }
 
 /// A database that is being restored.
@@ -380,7 +382,7 @@ wire_enum!(DatabaseRequest {
     4 = Apply { database, apply },
     5 = Finish { database },
 });
-wire_struct!(NewDatabase { point, source, name, changes, emptied });
+wire_struct!(NewDatabase { point, source, name, changes, emptied, is_trial });
 wire_struct!(RestoredDatabase { id, point, source, position });
 wire_struct!(Delegation { place, order });
 wire_enum!(Place {

@@ -141,9 +141,10 @@ async fn prepare<O: ObjectStore>(
         check_clock(&backup, until)?;
     }
     session.report(Progress::Verifying(&backup.id));
-    let plan = verify(session, store, failures, &backup, until).await?;
+    let plan = plan_restore(session, store, failures, &backup, until).await?;
     let point = RestorePoint { backup: backup.id.clone(), until };
     let mut destination = resumed.unwrap_or(Destination { point, database: None, expected: None });
+    let mut creation = None;
     if let Some(selection) = options.database.filter(|_| destination.database.is_none()) {
         let new = NewDatabase {
             point: destination.point.clone(),
@@ -151,8 +152,16 @@ async fn prepare<O: ObjectStore>(
             name: selection.name.clone(),
             changes: Bytes::new(),
             emptied: BTreeMap::new(),
+            is_trial: true,
         };
-        create_database(session, store, failures, &backup, &plan, new).await?;
+        let (new, batch) = survey(session, store, failures, &backup, &plan, new).await?;
+        // A wrong name or a missing role should not be found only after all rows have been read.
+        create_database(session, store, &backup, new.clone(), batch).await?;
+        creation = Some((selection, NewDatabase { is_trial: false, ..new }, batch));
+    }
+    verify_rows(session, store, failures, &backup, &plan).await?;
+    if let Some((selection, new, batch)) = creation {
+        create_database(session, store, &backup, new, batch).await?;
         let created = find_database(session, &selection).await?;
         let created = created
             .filter(|found| found.point == destination.point && found.source == selection.source);
@@ -165,15 +174,16 @@ fn dropped(selection: &Selection) -> SqlError {
     refused(format!("database \"{}\" was dropped or renamed during its restore", selection.name))
 }
 
-/// Finds the changes of the catalog among the batches of `plan`, and creates `new` from the last one.
-async fn create_database<O: ObjectStore>(
+/// Finds the changes of the catalog among the batches of `plan`, and returns `new` with the tables
+/// that they empty, and the number of the last one.
+async fn survey<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,
     failures: &mut Failures,
     backup: &Backup,
     plan: &RestorePlan,
     mut new: NewDatabase,
-) -> SqlResult<()> {
+) -> SqlResult<(NewDatabase, BatchNumber)> {
     let (until, mut last) = (new.point.until, BatchNumber { object: 1, index: 0 });
     let objects = (1u64..).zip(&plan.objects).filter(|(_, parts)| !parts.batches.is_empty());
     for step in Vec::from_iter(objects).chunks(OBJECTS_PER_STEP) {
@@ -192,8 +202,19 @@ async fn create_database<O: ObjectStore>(
             }
         }
     }
-    let object = backup.name(&archive::data_file(last.object));
-    let work = Work::CreateDatabase { new: Box::new(new), index: last.index };
+    Ok((new, last))
+}
+
+/// Creates the database `new` from the catalog in `batch`.
+async fn create_database<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
+    backup: &Backup,
+    new: NewDatabase,
+    batch: BatchNumber,
+) -> SqlResult<()> {
+    let object = backup.name(&archive::data_file(batch.object));
+    let work = Work::CreateDatabase { new: Box::new(new), index: batch.index };
     session.run(store, Task { object, place: Place::Coordinator, work }).await.map(drop)
 }
 
@@ -220,22 +241,24 @@ async fn run_with_retries<O: ObjectStore>(
     results
 }
 
-/// Does the work of [`Backup::verify`] in concurrent tasks, and returns the plan of the restore.
-async fn verify<O: ObjectStore>(
+/// Returns a task with `work` for each of `objects`.
+fn tasks(objects: &[String], work: Work) -> Vec<Task> {
+    let task = |(at, object): (u32, &String)| Task {
+        object: object.clone(),
+        place: Place::Near { address: String::new(), position: at },
+        work: work.clone(),
+    };
+    Vec::from_iter((0..).zip(objects).map(task))
+}
+
+/// Verifies the objects with changes in concurrent tasks, and returns the plan of the restore.
+async fn plan_restore<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,
     failures: &mut Failures,
     backup: &Backup,
     until: Timestamp,
 ) -> SqlResult<RestorePlan> {
-    let tasks = |objects: &[String], work: Work| {
-        let task = |(at, object): (u32, &String)| Task {
-            object: object.clone(),
-            place: Place::Near { address: String::new(), position: at },
-            work: work.clone(),
-        };
-        Vec::from_iter((0..).zip(objects).map(task))
-    };
     let mut plan = backup.begin_plan(store).await?;
     while !plan.is_complete {
         let objects = backup.unplanned_objects(&plan, until)?;
@@ -248,6 +271,18 @@ async fn verify<O: ObjectStore>(
             }
         }
     }
+    Ok(plan)
+}
+
+/// Verifies the objects with the copied rows of `plan` in concurrent tasks. Together with
+/// [`plan_restore`], this does the work of [`Backup::verify`].
+async fn verify_rows<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
+    failures: &mut Failures,
+    backup: &Backup,
+    plan: &RestorePlan,
+) -> SqlResult<()> {
     let files = plan.objects.iter().flat_map(|object| &object.row_files);
     let objects = Vec::from_iter(files.map(|file| backup.name(file)));
     let (mut done, total) = (0, objects.len() as u64);
@@ -258,7 +293,7 @@ async fn verify<O: ObjectStore>(
         done += step.len() as u64;
         session.report(Progress::Verified { done, total });
     }
-    Ok(plan)
+    Ok(())
 }
 
 /// Checks that the stamps in `backup` tell which transactions had committed at the time `until`.

@@ -119,7 +119,7 @@ fn begin<'a>(client: SlotClient<'a>, restore: &DatabaseRestore) -> SqlResult<App
 
 /// Creates the database `new`. Fails with `40001` if an earlier attempt has done so.
 async fn create(client: SlotClient<'_>, new: NewDatabase) -> SqlResult<()> {
-    let NewDatabase { point, source, name, changes, emptied } = new;
+    let NewDatabase { point, source, name, changes, emptied, is_trial } = new;
     let mut catalog = None;
     for (message, _) in read_messages(client.instance, changes, point.until).await? {
         if let Message::Catalog(request) = message {
@@ -131,7 +131,12 @@ async fn create(client: SlotClient<'_>, new: NewDatabase) -> SqlResult<()> {
     let restore =
         DatabaseRestore { backup, until, database: source, emptied, ..Default::default() };
     let new = NewRestore { catalog: catalog.ok_or_else(invalid)?, name, restore };
-    match change_catalog(client, RestoreRequest::Begin(Box::new(new))).await {
+    let request = RestoreRequest::Begin(Box::new(new));
+    let created = match is_trial {
+        true => try_catalog_change(client, request).await.map(|applier| applier.roll_back()),
+        false => change_catalog(client, request).await,
+    };
+    match created {
         Err(error) if error.state == SqlState::DuplicateDatabase => {
             Err(SqlError::new(SqlState::SerializationFailure, error.message))
         }
@@ -140,9 +145,15 @@ async fn create(client: SlotClient<'_>, new: NewDatabase) -> SqlResult<()> {
 }
 
 async fn change_catalog(client: SlotClient<'_>, request: RestoreRequest) -> SqlResult<()> {
+    try_catalog_change(client, request).await?.commit_in_place().await
+}
+
+/// Returns an open transaction that has made the change `request`.
+async fn try_catalog_change(client: SlotClient<'_>, request: RestoreRequest) -> SqlResult<Applier<'_>> {
     let applier = Applier::begin(client.instance, client.interrupt, OWNER);
-    match Box::pin(restore_database(applier.owners(), request)).await {
-        Ok(()) => applier.commit_in_place().await,
+    let changed = Box::pin(restore_database(applier.owners(), request)).await;
+    match changed {
+        Ok(()) => Ok(applier),
         Err(error) => {
             applier.roll_back();
             Err(error)

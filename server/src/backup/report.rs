@@ -65,15 +65,18 @@ impl Report {
     }
 
     fn advance(&mut self, label: &'static str, done: u64, total: u64, message: String) {
+        // A new bar keeps one phase from being drawn with the numbers of the previous one.
+        self.bar.take_if(|bar| bar.prefix() != label);
         let bar = self.bar.get_or_insert_with(|| progress::bar(label, total));
         let last_line = self.last_line.get_or_insert_with(Instant::now);
         if bar.is_hidden() && last_line.elapsed() >= REPORT_INTERVAL {
             print_stderr(&format!("{label} {message}\n"));
             *last_line = Instant::now();
         }
-        bar.set_prefix(label);
-        bar.set_length(total);
-        bar.set_position(done);
+        bar.update(|state| {
+            state.set_len(total);
+            state.set_pos(done);
+        });
         bar.set_message(message);
     }
 }

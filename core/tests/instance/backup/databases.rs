@@ -149,6 +149,10 @@ fn refused_restore_of_a_database_changes_nothing() {
     assert_eq!(error.fields.detail.as_deref(), Some(detail), "{error}");
     let database = Some(Selection { source: "missing".into(), name: "shop".into() });
     let options = restore::Options { database, ..Default::default() };
+    // The name is checked before any copied rows are read.
+    let objects = store.len();
+    store.retain(|name, _| !name.contains("rows-"));
+    assert!(store.len() < objects);
     let error = run_blocking(restore(&mut target, &mut store, &options)).unwrap_err();
     assert_eq!(error.state, SqlState::InvalidCatalogName);
     assert_eq!(target.sql("select count(*) from pg_database"), "4");
