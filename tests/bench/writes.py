@@ -1,20 +1,25 @@
 """Statements that read or write whole tables, compared with PostgreSQL.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.writes [bulk|kinds] [--rows N] [--rounds 3]
+    tests/python -m tests.bench.writes [bulk|kinds|load] [--rows N] [--rounds 3]
 
 `bulk` measures the elapsed time of loading, exporting, indexing, updating and deleting rows of
 about 110 bytes, by default a million. `kinds` measures the server's CPU time for writing to each
-kind of table, by default 100,000 rows. The servers take turns, and each figure is the median over
-the rounds. Needs pgbench, postgres, initdb and psql on PATH.
+kind of table, by default 100,000 rows. `load` measures the server's CPU time for `pgbench -i`,
+the elapsed time of `COPY` into a table with a primary key, and in separate runs the latency of
+another client's reads during both. The servers take turns, and each figure is the median over the
+rounds. Needs pgbench, postgres, initdb and psql on PATH.
 """
 
 import argparse
+import contextlib
+import multiprocessing
 import tempfile
 import time
 
 import psycopg
 
+from tests.bench.bulk import read_rows
 from tests.bench.results import Table, alternate
 from tests.bench.servers import Basalt, Postgres, running
 from tests.harness.process import run
@@ -56,6 +61,19 @@ def add_rows(table, unit, results):
         table.compare(name, unit, {title: [of[name] for of in results[title]] for title in results})
 
 
+@contextlib.contextmanager
+def data_file(rows):
+    """Yields the name of a temporary file with `rows` rows for `COPY`."""
+    with tempfile.NamedTemporaryFile("w") as data:
+        data.writelines(f"{id}\t{id * 7919 % 100_000}\t{'x' * 100}\n" for id in range(rows))
+        data.flush()
+        yield data.name
+
+
+def initialize(server, rows):
+    run("pgbench", "-i", "-q", "-s", str(max(1, rows // ROWS_PER_SCALE)), server.url())
+
+
 def bulk_seconds(server, data, rows):
     """Returns the duration of each operation by name, and leaves the server empty."""
     seconds = {}
@@ -67,7 +85,7 @@ def bulk_seconds(server, data, rows):
     server.psql("DROP TABLE t, u;")
     server.wait_until_idle()
     started = time.perf_counter()
-    run("pgbench", "-i", "-q", "-s", str(max(1, rows // ROWS_PER_SCALE)), server.url())
+    initialize(server, rows)
     seconds["`pgbench -i`"] = time.perf_counter() - started
     run("pgbench", "-i", "--init-steps=d", server.url())
     server.wait_until_idle()
@@ -76,10 +94,8 @@ def bulk_seconds(server, data, rows):
 
 def bulk(servers, rows, rounds):
     table = Table("Operation", f"Each operation processes {rows:,} rows.")
-    with tempfile.NamedTemporaryFile("w") as data:
-        data.writelines(f"{id}\t{id * 7919 % 100_000}\t{'x' * 100}\n" for id in range(rows))
-        data.flush()
-        results = alternate(rounds, servers, lambda server: bulk_seconds(server, data.name, rows))
+    with data_file(rows) as data:
+        results = alternate(rounds, servers, lambda server: bulk_seconds(server, data, rows))
     add_rows(table, "s", results)
     table.publish()
 
@@ -107,8 +123,58 @@ def kinds(servers, rows, rounds):
     table.publish()
 
 
+def read_p99_milliseconds(server, work):
+    """Returns the 99th percentile of the latency of another client's reads during `work`."""
+    ready, stop, results = multiprocessing.Event(), multiprocessing.Event(), multiprocessing.Queue()
+    reader = multiprocessing.Process(target=read_rows, args=(server.url(), ready, stop, results))
+    reader.start()
+    ready.wait(30)
+    try:
+        work()
+    finally:
+        stop.set()
+    elapsed = results.get(timeout=60)
+    reader.join()
+    return elapsed[len(elapsed) * 99 // 100]
+
+
+def load_milliseconds(server, data, rows):
+    """Returns the figures of `load` by name."""
+
+    def reset():
+        run("pgbench", "-i", "--init-steps=d", server.url())
+        server.psql("DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, n int, pad text);")
+        server.wait_until_idle()
+
+    def copy():
+        return server.milliseconds(f"\\copy t FROM '{data}'")
+
+    reset()
+    before = server.cpu_seconds()
+    initialize(server, rows)
+    server.wait_until_idle()
+    figures = {"`pgbench -i`, server CPU": (server.cpu_seconds() - before) * 1000}
+    reset()
+    figures["`COPY`, elapsed"] = copy()
+    for name, work in {"`pgbench -i`": lambda: initialize(server, rows), "`COPY`": copy}.items():
+        reset()
+        figures[f"Reads during {name}, p99"] = read_p99_milliseconds(server, work)
+    return figures
+
+
+def load(servers, rows, rounds):
+    table = Table("Figure", f"Each load has {rows:,} rows.")
+    for server in servers:
+        server.psql("CREATE TABLE probe (id int PRIMARY KEY, v int);")
+        server.psql("INSERT INTO probe SELECT g, g FROM generate_series(1, 1000) g;")
+    with data_file(rows) as data:
+        results = alternate(rounds, servers, lambda server: load_milliseconds(server, data, rows))
+    add_rows(table, "ms", results)
+    table.publish()
+
+
 # Each part, with its default number of rows.
-PARTS = {"bulk": (bulk, 1_000_000), "kinds": (kinds, 100_000)}
+PARTS = {"bulk": (bulk, 1_000_000), "kinds": (kinds, 100_000), "load": (load, 1_000_000)}
 
 
 def main():
