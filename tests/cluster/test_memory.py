@@ -5,12 +5,14 @@ within 1.1 times the limit, and tracked memory within 10% of allocated memory. T
 readable, and deleting half of them must make room for new ones.
 """
 
+import signal
+import subprocess
 import time
 
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.process import peak_resident_bytes
+from tests.harness.process import anonymous_bytes, peak_resident_bytes, resident_bytes, run
 from tests.harness.wire import Connection, ServerError
 
 pytestmark = pytest.mark.optional
@@ -156,6 +158,66 @@ def refill(server, table, rows):
     time.sleep(0.5)
     for first in range(rows + 1, rows + rows // 4, table.batch):
         assert not server.runs_out_of_memory(table.insert(first, table.batch))
+
+
+def wait_for(condition, seconds=120):
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+
+
+def peak_without_program(pid):
+    """Returns the peak resident size without the pages of the program file."""
+    return peak_resident_bytes(pid) - (resident_bytes(pid) - anonymous_bytes(pid))
+
+
+def spilled_files(node):
+    return [path for path in node.directory.glob("cold/**/*") if path.is_file()]
+
+
+@pytest.mark.needs("pgbench", "pg_dump", "psql")
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_table_of_half_the_limit_is_loaded_updated_and_restored(replicas, pytestconfig, tmp_path):
+    limit = pytestconfig.getoption("memory_mib") * MIB
+    scale = 40 * limit // (1024 * MIB)
+    update = "UPDATE pgbench_accounts SET abalance = abalance + 1"
+    cluster = Cluster(replicas)
+    for node in cluster.nodes:
+        node.flags = ["--memory", str(limit)]
+    with cluster:
+        leader = cluster.leader()
+
+        def psql(*arguments):
+            return run("psql", "-XAtq", "-vON_ERROR_STOP=1", leader.url(), *arguments, timeout=1800)
+
+        def check():
+            totals = "SELECT count(*), min(abalance), max(abalance) FROM pgbench_accounts"
+            assert psql("-c", totals) == f"{scale * 100_000}|1|1\n"
+            wait_for(lambda: not any(map(spilled_files, cluster.nodes)))
+            peaks = [peak_without_program(node.process.pid) for node in cluster.nodes]
+            print("peaks:", *(f"{peak / limit:.2f}" for peak in peaks))
+            assert max(peaks) <= RESIDENT_MAX * limit + PROCESS_BYTES
+
+        run("pgbench", "-i", "-q", "-s", str(scale), leader.url(), timeout=1800)
+        psql("-c", update)
+        check()
+        dump = str(tmp_path / "dump.sql")
+        run("pg_dump", "-t", "pgbench_accounts", "-f", dump, leader.url(), timeout=1800)
+        psql("-c", "DROP TABLE pgbench_accounts", "-f", dump)
+        check()
+        for is_killed in (False, True):
+            leader = cluster.leader()
+            with subprocess.Popen(["psql", "-X", leader.url(), "-c", update]) as client:
+                wait_for(lambda node=leader: spilled_files(node), 600)
+                if is_killed:
+                    leader.kill()
+                    leader.start()
+                    leader.wait_ready(600)
+                else:
+                    client.send_signal(signal.SIGINT)
+            assert client.returncode != 0
+            check()
 
 
 def test_small_log_entries_do_not_retain_large_messages():

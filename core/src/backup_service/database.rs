@@ -149,7 +149,10 @@ async fn change_catalog(client: SlotClient<'_>, request: RestoreRequest) -> SqlR
 }
 
 /// Returns an open transaction that has made the change `request`.
-async fn try_catalog_change(client: SlotClient<'_>, request: RestoreRequest) -> SqlResult<Applier<'_>> {
+async fn try_catalog_change(
+    client: SlotClient<'_>,
+    request: RestoreRequest,
+) -> SqlResult<Applier<'_>> {
     let applier = Applier::begin(client.instance, client.interrupt, OWNER);
     let changed = Box::pin(restore_database(applier.owners(), request)).await;
     match changed {
