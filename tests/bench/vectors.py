@@ -11,6 +11,7 @@ and psql on PATH.
 """
 
 import argparse
+import os
 import pathlib
 
 import psycopg
@@ -138,6 +139,8 @@ def main():
             numpy.save(args.cache, vectors)
     rows, queries = vectors[: args.rows], vectors[args.rows : args.rows + args.queries]
     assert len(queries) == args.queries, "there are too few texts"
+    # As in shapes.py, an instance with a spare core would count its polling as work.
+    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
     table = Table("Operation", f"There are {args.rows:,} vectors of {DIMENSIONS} dimensions.")
     with running(Basalt, Postgres) as servers:
         own, other = (list(measure(server, rows, queries)) for server in servers)

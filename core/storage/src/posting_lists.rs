@@ -17,6 +17,7 @@ use basalt_base::BucketId;
 use basalt_runtime::memory::allocation_bytes;
 use basalt_types::inverted::{CODE_TERM, split_key};
 
+use crate::btree::prefetch;
 use crate::inline_key::Key;
 use crate::ordered_map::map_entry_bytes;
 
@@ -255,7 +256,10 @@ impl<'a> PostingCursor<'a> {
     #[cold]
     fn next_block(&mut self) -> Option<&'a [u8]> {
         let (term, following) = (self.term.as_slice(), self.following.as_mut()?);
-        Some(following.next_if(|(start, _)| start.as_slice().starts_with(term))?.1.as_slice())
+        let (_, block) = following.next_if(|(start, _)| start.as_slice().starts_with(term))?;
+        // Each entry's position depends on the previous one, so their cache misses would not overlap.
+        prefetch(block);
+        Some(block.as_slice())
     }
 
     /// Moves to the first entry whose primary key is not less than `target`, and returns it.

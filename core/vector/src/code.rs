@@ -29,7 +29,7 @@ const PLANES: usize = 4;
 /// The number of standard deviations by which a bound allows for the error of its estimate.
 const MARGIN: f32 = 1.5;
 /// The like margin of the coarse estimate, which uses only the signs of the query.
-const COARSE_MARGIN: f32 = 2.25;
+const COARSE_MARGIN: f32 = 1.75;
 
 /// A measure of distance that codes can bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -261,9 +261,20 @@ impl Estimator {
 /// Returns the inner product of two vectors of signs.
 #[inline(always)]
 fn sign_product(plane: &[u64], signs: &[[u8; 8]]) -> f32 {
+    #[inline(always)]
+    fn differences(own: u64, other: [u8; 8]) -> u32 {
+        (own ^ u64::from_le_bytes(other)).count_ones()
+    }
     let (mut different, mut rest) = (0_u32, (plane, signs));
+    // Six words are 384 dimensions, of which most embeddings have a multiple.
+    while let ([a, b, c, d, e, f, plane @ ..], [u, v, w, x, y, z, signs @ ..]) = rest {
+        let low = differences(*a, *u) + differences(*b, *v) + differences(*c, *w);
+        let high = differences(*d, *x) + differences(*e, *y) + differences(*f, *z);
+        different = different.wrapping_add(low + high);
+        rest = (plane, signs);
+    }
     while let ([own, plane @ ..], [other, signs @ ..]) = rest {
-        different = different.wrapping_add((own ^ u64::from_le_bytes(*other)).count_ones());
+        different = different.wrapping_add(differences(*own, *other));
         rest = (plane, signs);
     }
     (plane.len() as i32 * 64 - 2 * different.cast_signed()) as f32

@@ -969,7 +969,7 @@ fn abbreviated_key(rest: KeyRef<'_>) -> u32 {
 
 /// Loads `bytes` into the CPU cache. Nothing depends on the loads, so later work overlaps them.
 #[inline]
-fn prefetch(bytes: &[u8]) {
+pub fn prefetch(bytes: &[u8]) {
     let lines = bytes.iter().step_by(CACHE_LINE_BYTES);
     black_box(lines.fold(bytes.last().map_or(0, |last| *last), |bits, byte| bits | byte));
 }

@@ -23,6 +23,7 @@ mod tests;
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
+pub use leaf::prefetch;
 use leaf::{Candidates, LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
 use leaf_index::{LeafIndex, LeafPosition, Leaves};
 pub use record::{PutAction, Record};
