@@ -59,6 +59,21 @@ fn frequencies_of_terms_decide_between_an_inverted_index_and_an_ordered_scan() {
 }
 
 #[test]
+fn small_subquery_under_an_or_is_looked_up() {
+    for set_count in [1, 3] {
+        let mut session = analyzed(set_count, NOTES);
+        session.examine("update notes set k = null where id = 8");
+        for (subquery, expected) in [
+            ("select k from notes where id in (7, 8, 9, 3009)", "7 9 3007 6007 9007"),
+            ("select id from notes where id = 8", "7 8 3007 6007 9007"),
+        ] {
+            let sql = format!("select id from notes where k = 7 or id in ({subquery}) order by id");
+            check(&mut session, &sql, expected, 200);
+        }
+    }
+}
+
+#[test]
 fn ordered_scan_that_finds_too_few_rows_gives_way_to_its_alternative() {
     let setup = "create table tasks (id int primary key, state int); create index on tasks (state);
         insert into tasks select g, g / 11701 from generate_series(1, 12000) g";

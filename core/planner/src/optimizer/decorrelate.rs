@@ -14,7 +14,8 @@
 //! ```
 //!
 //! An `EXISTS` that is only part of a condition becomes a left join with its distinct keys, if that
-//! is cheaper than running it for each row.
+//! is cheaper than running it for each row. `a = 1 OR k IN (…)` becomes the union of a scan and a semi
+//! join, if keys find the few rows of both.
 //!
 //! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
 //! `NOT IN` is also left alone if either side can be NULL, because it then differs from an anti
@@ -44,7 +45,12 @@ use super::is_volatile;
 use super::lookup::push_to_scans;
 use super::outer_joins::is_never_null;
 use super::predicate_pushdown::pushdown;
+use super::search::union_all;
 use crate::row_identifier::identified_key;
+
+/// The factor by which a [union](as_union) must be cheaper than the scan that it replaces. That scan
+/// could stop early, in the order of a key.
+const UNION_GAIN_MIN: f64 = 10.0;
 
 /// Converts subqueries to joins where possible.
 pub fn decorrelate(plan: Logical, estimator: &Estimator<'_>) -> Logical {
@@ -119,7 +125,8 @@ fn decorrelate_marks(
         mark.input = Box::new(plan);
         *mark.subquery =
             decorrelate(std::mem::replace(&mut *mark.subquery, Logical::one_row()), estimator);
-        plan = match as_semi_join(&mark, &conditions) {
+        let joined = as_semi_join(&mark, &conditions);
+        plan = match joined.or_else(|| as_union(&mark, &conditions, estimator)) {
             Some((join, condition)) => {
                 conditions.remove(condition);
                 join
@@ -253,6 +260,70 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     }
     let join = Logical::Join(Join::new(kind, (*mark.input).clone(), plan, on));
     Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
+}
+
+/// Converts an uncorrelated `IN` subquery whose result is one branch of an `OR` among the filter
+/// `conditions` to a union: the rows that satisfy the other branches, and the remaining rows that the
+/// subquery matches. Returns the union and the index of the condition that it replaces.
+fn as_union(
+    mark: &Mark,
+    conditions: &[Expr],
+    estimator: &Estimator<'_>,
+) -> Option<(Logical, usize)> {
+    let MarkKind::In { keys, matches } = &mark.kind else { return None };
+    let width = mark.input.width();
+    let is_mark = |expr: &Expr| expr.column_position() == Some(width);
+    let (at, branches) =
+        conditions.iter().enumerate().find_map(|(at, condition)| match condition {
+            Expr::Or(branches) if branches.iter().any(is_mark) => Some((at, branches)),
+            _ => None,
+        })?;
+    let others = Expr::or(branches.iter().filter(|branch| !is_mark(branch)).cloned());
+    // The union evaluates all of these twice, and for other rows than the query does.
+    let is_unsafe = |expr: &Expr| can_fail(expr) || expr.is_volatile() || expr.calls_user_code();
+    let is_early = |expr: &Expr| expr.columns().all(|at| at < width) && !is_unsafe(expr);
+    let (mut subquery, mut may_fail) = ((*mark.subquery).clone(), matches.iter().any(is_unsafe));
+    subquery.rewrite_exprs(&mut |expr| may_fail |= is_unsafe(expr));
+    if may_fail
+        || !mark.arguments.is_empty()
+        || !is_early(&others)
+        || !leads_key(&mark.input, keys)
+        || subquery.strongest_lock().is_some()
+    {
+        return None;
+    }
+    let filter = |conditions| Logical::Filter { input: mark.input.clone(), conditions };
+    let cost_of = |conditions| {
+        let costs = scan_costs(&mut pushdown(filter(conditions)), estimator)?;
+        Some(costs.iter().map(|scan| scan.estimate.total).sum::<f64>())
+    };
+    let early: Vec<Expr> = conditions.iter().filter(|of| is_early(of)).cloned().collect();
+    let mut subquery = pushdown(subquery);
+    // The number of rows of any other subquery, such as an aggregation, is too uncertain.
+    scan_costs(&mut subquery, estimator)?;
+    let lookups = estimator.rows(&subquery) * (cost::RESTART + cost::INDEX_ROW);
+    let union = lookups + cost_of([&early[..], std::slice::from_ref(&others)].concat())?;
+    estimator.record_choice();
+    if union * UNION_GAIN_MIN > cost_of(early)? {
+        return None;
+    }
+    let over = |condition: Expr| Mark { input: Box::new(filter(vec![condition])), ..mark.clone() };
+    let rest = Expr::IsTruth { input: Box::new(others.clone()), truth: Truth::True, negated: true };
+    let (matched, _) = as_semi_join(&over(rest), &[Expr::column(width, SqlType::Bool)])?;
+    Some((union_all(vec![Logical::Mark(over(others)), matched]), at))
+}
+
+/// Returns whether `plan` is a scan without locks, and `keys` is just the first column of one of its
+/// table's keys.
+fn leads_key(plan: &Logical, keys: &[Expr]) -> bool {
+    let Logical::Scan(Scan { relation: Relation::Table(table), columns, locking: None, .. }) = plan
+    else {
+        return false;
+    };
+    let [Expr::Column { index, .. }] = keys else { return false };
+    let trees = table.valid_indexes().filter(|index| index.is_tree() && !index.is_partial);
+    let firsts = trees.filter_map(|tree| Some(tree.columns.first()?.column));
+    firsts.chain(table.primary_key.first().copied()).any(|at| usize::from(at) == columns[*index])
 }
 
 /// Replaces `input` with its semi-join to a list of row identifiers, if `condition` compares `ctid`
