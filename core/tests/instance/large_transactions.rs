@@ -46,6 +46,15 @@ fn small_replica_set(replicas: u8) -> Session {
     session
 }
 
+/// Returns a session on a single instance with few buckets, whose other limits `adjust` changes.
+fn instance_with(adjust: fn(Limits) -> Limits) -> Session {
+    let mut world = World::new();
+    world
+        .add_with(|config| config.limits = adjust(Limits { buckets: 30, ..config.limits.clone() }));
+    world.run(Duration::from_secs(3));
+    Session::in_world(world)
+}
+
 /// Returns one statement for every 50 IDs up to `rows`. `statement` gets the first and the last ID.
 fn in_batches(rows: u32, statement: impl Fn(u32, u32) -> String) -> String {
     (1..rows).step_by(50).map(|first| statement(first, first + 49) + ";").collect()
@@ -431,18 +440,23 @@ fn keys_of_most_of_the_memory_are_updated() {
 #[test]
 fn load_references_more_parents_than_it_can_lock() {
     for level in ["serializable", "read committed"] {
-        let mut session = small_replica_set(1);
+        // The locks on all parents would take 6.4 MB.
+        let mut session = instance_with(|limits| Limits {
+            statement_memory: 6 << 20,
+            spill_from: 4 << 20,
+            ..limits
+        });
         let create = "create table p (id int primary key, n int);
             create table c (id int primary key, p int references p)";
         session.expect(create, "CREATE TABLE");
-        session.expect("insert into p select generate_series(1, 20000)", "INSERT 0 20000");
+        session.expect("insert into p select generate_series(1, 40000)", "INSERT 0 40000");
         session.run(&format!("begin isolation level {level}"));
-        let load = "insert into c select g, g from generate_series(1, 20000) g";
-        session.expect(load, "INSERT 0 20000");
+        let load = "insert into c select g, g from generate_series(1, 40000) g";
+        session.expect(load, "INSERT 0 40000");
         let world = &mut session.world;
         world.connect(0, OTHER);
-        world.expect(0, OTHER, &[("update p set n = 1 where id = 19999", "UPDATE 1")]);
-        assert!(!world.returns(0, OTHER, "delete from p where id = 19999", "DELETE"));
+        world.expect(0, OTHER, &[("update p set n = 1 where id = 39999", "UPDATE 1")]);
+        assert!(!world.returns(0, OTHER, "delete from p where id = 39999", "DELETE"));
         session.expect("commit", "COMMIT");
         step_until(&mut session.world, |world| world.is_ready(0, OTHER));
         let response = session.world.response(0, OTHER).unwrap().0;
@@ -468,12 +482,7 @@ fn after_triggers_fire_for_rows_that_take_most_of_the_memory() {
 
 #[test]
 fn large_update_shrinks_its_batches_to_the_memory_of_all_sessions() {
-    let mut world = World::new();
-    world.add_with(|config| {
-        config.limits = Limits { working_memory: 8 << 20, buckets: 30, ..config.limits.clone() };
-    });
-    world.run(Duration::from_secs(3));
-    let mut session = Session::in_world(world);
+    let mut session = instance_with(|limits| Limits { working_memory: 8 << 20, ..limits });
     session.expect("create table t (id int primary key, v int, note text)", "CREATE TABLE");
     for first in (0..6_000).step_by(300) {
         let rows = format!("generate_series({first}, {first} + 299) g");
