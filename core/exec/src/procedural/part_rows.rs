@@ -113,10 +113,10 @@ impl PartRows {
         {
             *plan = plan.clone().first_rows(*limit);
         }
-        // The writes of an oversized statement need the memory more than its source does.
-        let kept_bytes_max = match sql_runner.statement().is_oversized() {
-            true => context.memory.buffer_bytes(),
-            false => usize::MAX,
+        // The writes of a statement, and its triggers, need the memory more than its source does.
+        let kept_bytes_max = match sql_runner.statement().plan {
+            Plan::Query(_) => usize::MAX,
+            _ => context.memory.buffer_bytes(),
         };
         let mut sink = PartSink::new(context.memory, self.is_read_once.then_some(kept_bytes_max));
         let is_lazy = sql_runner.statement().is_lazy();
