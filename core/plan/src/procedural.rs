@@ -272,7 +272,16 @@ impl Prepared {
     /// Returns the internal statement of this one that runs a foreign key `task`.
     pub fn key_statement(&self, task: Arc<KeyTask>) -> Prepared {
         let mut access = TableAccess::default();
-        if let KeyTask::FindChildren { purpose: ChildUse::Action(mode), .. } = *task {
+        // The children are as safe without row locks as the rows that the statement itself has found.
+        let needs_no_locks = |key: usize| {
+            let child =
+                self.foreign_keys.as_ref().map(|plan| plan.tables[plan.keys[key].child].table.id);
+            self.needs_serializable()
+                && child.is_some_and(|id| self.access.relations.writes.contains(&id))
+        };
+        if let KeyTask::FindChildren { key, purpose: ChildUse::Action(mode), .. } = *task
+            && !needs_no_locks(key)
+        {
             access.add_lock(mode);
         }
         for related in self.foreign_keys.iter().flat_map(|plan| &plan.tables) {

@@ -465,6 +465,20 @@ fn load_references_more_parents_than_it_can_lock() {
 }
 
 #[test]
+fn cascade_deletes_more_children_than_it_can_lock() {
+    let mut session =
+        instance_with(|limits| Limits { statement_memory: 6 << 20, spill_from: 4 << 20, ..limits });
+    let create = "create table p (id int primary key, note text);
+        create table c (id int primary key, p int references p on delete cascade);
+        create index on c (p)";
+    session.expect(create, "CREATE INDEX");
+    session.expect("insert into p select generate_series(0, 39999)", "INSERT 0 40000");
+    session.expect("insert into c select id, id from p", "INSERT 0 40000");
+    session.expect("delete from p", "DELETE 40000");
+    session.expect("select count(*) from c", "\n0\n");
+}
+
+#[test]
 fn after_triggers_fire_for_rows_that_take_most_of_the_memory() {
     let mut session = loaded_replica_set(1);
     let create = "create sequence s;

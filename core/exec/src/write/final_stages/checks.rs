@@ -140,7 +140,9 @@ impl<'p> KeyTaskExec<'p> {
                     }
                     ChildUse::Action(mode) => {
                         // Unless this statement writes the row, it must stay current for a later one.
-                        if matches!(writes.prepared.plan, Plan::Step(_)) {
+                        if matches!(writes.prepared.plan, Plan::Step(_))
+                            && writes.prepared.access.locks_any_rows()
+                        {
                             let (table, (bucket, child)) = (key.child().table, location);
                             context.reader.lock_row(table, bucket, &child, mode.into())?;
                         }
