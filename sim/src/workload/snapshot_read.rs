@@ -8,11 +8,15 @@ use super::pg::rows;
 
 const BEGIN: [&str; 2] = ["BEGIN READ ONLY", "BEGIN ISOLATION LEVEL REPEATABLE READ"];
 const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
+/// A query that takes the snapshot without reading a table.
+const NO_TABLE: &str = "SELECT 1";
 
 /// The script of the read-only transaction.
 #[derive(Debug)]
 pub struct SnapshotScript {
     begin: &'static str,
+    /// The position of the first read, which is 2 if [`NO_TABLE`] precedes it and otherwise 1.
+    first_read: usize,
     /// The result of the first read.
     seen: Rows,
 }
@@ -21,21 +25,23 @@ impl SnapshotScript {
     /// Returns the script of `client`, which determines the kind of snapshot.
     pub fn new(client: u16) -> SnapshotScript {
         let begin = BEGIN[usize::from(client) % BEGIN.len()];
-        SnapshotScript { begin, seen: Rows::new() }
+        let first_read = 1 + usize::from(client) / BEGIN.len() % 2;
+        SnapshotScript { begin, first_read, seen: Rows::new() }
     }
 }
 
 impl Script for SnapshotScript {
     fn statement(&self, at: usize) -> Option<Statement> {
         let read = || Statement { is_read: true, ..Statement::plain(READ) };
-        let begin = Statement::plain(self.begin);
-        [begin, read(), read(), Statement::plain("COMMIT")].into_iter().nth(at)
+        let opening =
+            [self.begin, NO_TABLE].map(Statement::plain).into_iter().take(self.first_read);
+        opening.chain([read(), read(), Statement::plain("COMMIT")]).nth(at)
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
-        match at {
-            1 => self.seen = rows(reply)?,
-            2 => {
+        match at.checked_sub(self.first_read) {
+            Some(0) => self.seen = rows(reply)?,
+            Some(1) => {
                 let again = rows(reply)?;
                 if again != self.seen {
                     return Err(format!("nonrepeatable read: {:?}, then {again:?}", self.seen));
@@ -47,7 +53,7 @@ impl Script for SnapshotScript {
     }
 
     fn rows_after(&self, statements: usize) -> Option<&Rows> {
-        (statements > 1).then_some(&self.seen)
+        (statements > self.first_read).then_some(&self.seen)
     }
 
     fn take_rows(&mut self) -> Rows {
