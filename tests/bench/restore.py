@@ -4,7 +4,8 @@
     tests/python -m tests.bench.restore [--tables 139]
 
 Each table gets a primary key, two indexes and a foreign key, in the order of `pg_dump`. A result is
-the CPU time of all server processes per statement. Needs postgres and initdb on PATH.
+the CPU time of all server processes per statement. Both servers sync their commits to disk. Needs
+postgres and initdb on PATH.
 """
 
 import argparse
@@ -49,7 +50,7 @@ def main():
     tables = parser.parse_args().tables
     # As in shapes.py, an instance with a spare core would count its polling as work.
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
-    with shop.postgres() as postgres:
+    with shop.postgres("fsync=on") as postgres:
         references = measure(postgres, tables)
     table = Table("Restore", f"There are {tables} tables.")
     for replica_sets, name in enumerate(["one replica set", "two replica sets"], 1):

@@ -181,9 +181,10 @@ def connect(url):
 
 
 @contextlib.contextmanager
-def postgres():
-    """Yields an empty database of a new PostgreSQL server."""
-    with Postgres(locale="C", settings=POSTGRES_SETTINGS) as server, connect(server.url()) as own:
+def postgres(*settings):
+    """Yields an empty database of a new PostgreSQL server, which has these further `settings`."""
+    settings = [*POSTGRES_SETTINGS, *settings]
+    with Postgres(locale="C", settings=settings) as server, connect(server.url()) as own:
         yield Database(server.url(), own)
 
 

@@ -11,6 +11,11 @@ from tests.bench.shop import STEP
 ROLE = "member"
 MONTHS = 24
 TABLES = """
+    CREATE EXTENSION btree_gist;
+    CREATE EXTENSION pg_trgm;
+    CREATE TABLE bookings (
+        id int PRIMARY KEY, room int, during int4range, guest text,
+        EXCLUDE USING gist (room WITH =, during WITH &&));
     CREATE TABLE notes (id int PRIMARY KEY, k int, tags int[], doc jsonb);
     CREATE TABLE accounts (
         id int PRIMARY KEY, slug text NOT NULL UNIQUE, plan text NOT NULL, settings jsonb NOT NULL);
@@ -35,6 +40,7 @@ TABLES = """
     CREATE TABLE tasks (id int PRIMARY KEY, user_id int NOT NULL, status text NOT NULL)
         WITH (autovacuum_enabled = false)"""
 INDEXES = [
+    "bookings USING gist (guest gist_trgm_ops)",
     "notes (k)",
     "notes USING gin (tags)",
     "notes USING gin (doc)",
@@ -104,6 +110,7 @@ def rows(users):
 
     account = f"CASE WHEN i % 4 = 0 THEN 1 ELSE 2 + i * 31 % {accounts - 1} END"
     selects = {
+        "bookings": "i, 1, int4range(3 * i::int, 3 * i::int + 2), left(md5(i::text), 12)",
         "notes": f"""i, i % {keys}, ARRAY[i % {keys}, {keys} + i % 3],
             jsonb_build_object('a', i % {keys}, 'b', jsonb_build_object('c', i % {keys}, 'd', 'x'),
                 'text', md5(i::text))""",
@@ -136,7 +143,7 @@ def rows(users):
         "tasks": f"i, i % {keys}, CASE WHEN i > {users} THEN 'new' ELSE 's' || i % 10 / 9 END",
     }
     counts = {"accounts": accounts, "memberships": keys * 3, "comments": users * 2}
-    counts["files"] = users * 4 // 5
+    counts |= {"files": users * 4 // 5, "bookings": keys}
     return {table: (counts.get(table, users), select) for table, select in selects.items()}
 
 

@@ -11,6 +11,8 @@ SELECT id FROM notes WHERE doc @? '$.a ? (@ == 7)';
 SELECT id FROM notes WHERE doc @@ '$.a == 7';
 \member SELECT count(*) FROM notes;
 SELECT id FROM notes WHERE ctid = ANY (ARRAY(SELECT ctid FROM notes WHERE k = 7));
+SELECT id FROM bookings WHERE room = 1 AND during && '[7,9)';
+SELECT id FROM bookings ORDER BY guest <-> $1 LIMIT 1 \bind '8f14e45fcee';
 -- Work that can be left out.
 SELECT fill_array(10000);
 WITH c AS MATERIALIZED (SELECT id FROM notes ORDER BY id)
