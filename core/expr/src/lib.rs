@@ -77,7 +77,8 @@ pub mod window;
 
 pub use functions::record_sets::row_type;
 
-pub use aggregate::{Accumulator, Aggregate};
+pub use aggregate::Aggregate;
+pub use aggregate::accumulator::Accumulator;
 pub use cast::CastContext;
 pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, SessionValues};
 pub use function::{Function, Volatility};

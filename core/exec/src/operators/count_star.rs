@@ -3,7 +3,7 @@
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
-use basalt_expr::aggregate::Accumulator;
+use basalt_expr::Accumulator;
 use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate, Physical};
 

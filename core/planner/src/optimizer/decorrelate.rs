@@ -24,7 +24,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_expr::aggregate::Accumulator;
+use basalt_expr::Accumulator;
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};

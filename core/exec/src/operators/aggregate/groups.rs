@@ -1,8 +1,8 @@
 //! The group table of a hash aggregation, and the per-group aggregate states.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_expr::Accumulator;
 use basalt_expr::Expr;
-use basalt_expr::aggregate::Accumulator;
 use basalt_fiber::preemption::{Charging, charge};
 use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate};

@@ -9,7 +9,7 @@ use std::task::{Poll, ready};
 use basalt_base::SqlResult;
 use basalt_expr::Entry;
 use basalt_expr::Expr;
-use basalt_expr::aggregate::{Accumulator, Aggregate};
+use basalt_expr::{Accumulator, Aggregate};
 use basalt_plan::window::WindowCall;
 use basalt_types::{Datum, SqlType};
 
