@@ -14,7 +14,9 @@
 //! Names that contain a dot are custom settings for applications, and accept any text.
 //! Once assigned, a custom setting exists for the rest of the session, with an empty default.
 
+mod custom;
 mod definitions;
+mod effective;
 mod ignored;
 mod memory_limit;
 mod modes;
@@ -37,12 +39,12 @@ use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
 use basalt_plan::cost::PlannerSettings;
-use basalt_planner::bind::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA};
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
 use basalt_types::collation::Ctype;
 
 use crate::follower_reads::{ReadPreference, Staleness};
+use custom::{check_custom_name, check_custom_size, is_custom};
 use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
@@ -57,8 +59,6 @@ pub const NO_ROLE: &str = "none";
 pub const SESSION_AUTHORIZATION: &str = "session_authorization";
 /// The name of the setting that shows whether the session acts as a hot standby.
 const IN_HOT_STANDBY: &str = "in_hot_standby";
-/// The maximum total size of the names and values of custom settings.
-const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
 /// The session properties that are determined at login.
 #[derive(Clone, Debug)]
@@ -661,132 +661,6 @@ impl Settings {
         builtin.chain(custom.map(|(name, value)| (name.as_str(), value)))
     }
 
-    /// Returns the values of `statement_timeout`, `lock_timeout` and the other time limits.
-    pub fn timeouts(&self) -> Timeouts {
-        self.timeouts
-    }
-
-    /// Fails with `0A000` if the statement `sql` has a backslash whose meaning the current value of
-    /// `standard_conforming_strings` would change. Old dumps turn that setting off, but rarely need to.
-    pub fn check_backslashes(&self, sql: &str) -> SqlResult<()> {
-        if !self.has_escapes_in_strings {
-            return Ok(());
-        }
-        // The body of a function can contain strings too.
-        let is_affected = |token: &str| token.starts_with(['\'', '$']) && token.contains('\\');
-        if basalt_parser::split::lexemes(sql).any(is_affected) {
-            let feature = "a backslash in a string while standard_conforming_strings is off";
-            return Err(SqlError::unsupported(feature).with_hint("Use the syntax E'...'."));
-        }
-        Ok(())
-    }
-
-    /// Returns the settings for shard-aware drivers.
-    pub fn routing(&self) -> RoutingSettings {
-        self.routing
-    }
-
-    /// Returns whether a setting has been reset. A copy that was made from [`Settings::changed`]
-    /// lacks the startup values for that.
-    pub fn has_reset(&self) -> bool {
-        self.has_reset
-    }
-
-    /// Returns a counter that increases whenever a setting changes.
-    pub fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// Returns whether the current transaction is read-only.
-    pub fn read_only(&self) -> bool {
-        self.read_only
-    }
-
-    /// Returns whether the current transaction, or a statement outside of one, runs at READ
-    /// COMMITTED. This includes READ UNCOMMITTED.
-    pub fn is_read_committed(&self) -> bool {
-        self.is_read_committed
-    }
-
-    /// Returns whether the current transaction runs at REPEATABLE READ. Once it writes or locks
-    /// rows, it continues as a serializable one.
-    pub fn is_repeatable_read(&self) -> bool {
-        self.is_repeatable_read
-    }
-
-    /// Returns whether the transaction is serializable and `READ ONLY`. It then reads one global
-    /// snapshot, so that concurrent writes cannot make it fail.
-    pub fn requires_snapshot(&self) -> bool {
-        self.read_only && !self.is_read_committed
-    }
-
-    /// Returns the engine that `default_table_access_method` selects.
-    pub fn default_engine(&self) -> Option<basalt_types::schema::Engine> {
-        let name = self.raw(definitions::position("default_table_access_method"));
-        basalt_types::schema::Engine::from_access_method(&name)
-    }
-
-    /// Returns whether `session_replication_role` is `replica`.
-    pub fn is_replica_session(&self) -> bool {
-        self.is_replica_session
-    }
-
-    /// Returns the `enable_*` settings that the optimizer uses.
-    pub fn planner(&self) -> PlannerSettings {
-        self.planner
-    }
-
-    /// Returns the value of `check_function_bodies`.
-    pub fn checks_function_bodies(&self) -> bool {
-        self.raw(definitions::position("check_function_bodies")) == "on"
-    }
-
-    /// Returns the value of `row_security`.
-    pub fn allows_row_security(&self) -> bool {
-        self.raw(definitions::position("row_security")) == "on"
-    }
-
-    /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
-    /// warnings, 2 for errors.
-    pub fn min_notice_level(&self) -> usize {
-        match &*self.raw(definitions::position("client_min_messages")) {
-            "warning" => 1,
-            "error" => 2,
-            _ => 0,
-        }
-    }
-
-    /// Returns the settings that control the text input and output of values.
-    pub fn text_style(&self) -> &FormatSettings {
-        &self.style
-    }
-
-    /// Returns the client encoding.
-    pub fn client_encoding(&self) -> Encoding {
-        self.encoding
-    }
-
-    /// Returns the schemas to search when `user` is the current user, without duplicates.
-    ///
-    /// The only temporary schema among them is `temporary`, the session's own. It precedes the entry
-    /// `pg_temp`, or comes first if there is none. A `SECURITY DEFINER` routine lists `pg_temp` last,
-    /// so that its caller cannot shadow its tables.
-    pub fn expanded_search_path(&self, user: &str, temporary: Option<&str>) -> Vec<String> {
-        let listed = self.search_path().into_iter();
-        let mut path: Vec<String> =
-            listed.map(|name| if name == "$user" { user.to_owned() } else { name }).collect();
-        let mut seen = BTreeSet::new();
-        path.retain(|name| !name.starts_with(TEMPORARY_PREFIX) && seen.insert(name.clone()));
-        let at = path.iter().position(|name| name == TEMPORARY_SCHEMA).unwrap_or(0);
-        path.splice(at..at, temporary.map(str::to_owned));
-        path
-    }
-
-    /// Returns the unquoted schema names of `search_path`, in order. `$user` is not expanded.
-    pub fn search_path(&self) -> Vec<String> {
-        value::split_list(&self.raw(definitions::position("search_path")))
-    }
-
     /// Returns the effective value of the setting at index `at` of the settings table. A number is
     /// in the setting's base unit, without the suffix that `SHOW` adds.
     fn raw(&self, at: usize) -> Cow<'_, str> {
@@ -830,57 +704,6 @@ impl Settings {
     fn display_value(&self, at: usize) -> Cow<'_, str> {
         value::display(&SETTINGS[at], self.raw(at))
     }
-
-    /// Recomputes the cached values that statements use, and increments the version.
-    fn refresh(&mut self) {
-        let timeout = |name: &str| {
-            let millis = self.raw(definitions::position(name)).parse::<u64>().unwrap_or(0);
-            (millis > 0).then(|| Duration::from_millis(millis))
-        };
-        let timeouts = Timeouts {
-            statement: timeout("statement_timeout"),
-            lock: timeout("lock_timeout"),
-            idle_in_transaction: timeout("idle_in_transaction_session_timeout"),
-            idle_session: timeout("idle_session_timeout"),
-            transaction: timeout("transaction_timeout"),
-            wal_sender: timeout("wal_sender_timeout"),
-        };
-        let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
-        let isolation = self.raw(definitions::position("transaction_isolation"));
-        let is_read_committed = matches!(&*isolation, "read committed" | "read uncommitted");
-        let is_repeatable_read = isolation == "repeatable read";
-        let encoding = Encoding::from_name(&self.raw(definitions::position("client_encoding")));
-        let encoding = encoding.unwrap_or(Encoding::UTF8);
-        let style = value::text_style(|name| self.raw(definitions::position(name)));
-        let is_on = |name: &str| self.raw(definitions::position(name)) == "on";
-        let forward = ForwardMode::from_name(&self.raw(definitions::position("forward")));
-        let planner = PlannerSettings {
-            enable_seqscan: is_on("enable_seqscan"),
-            enable_indexscan: is_on("enable_indexscan"),
-            enable_indexonlyscan: is_on("enable_indexonlyscan"),
-            enable_hashjoin: is_on("enable_hashjoin"),
-            enable_nestloop: is_on("enable_nestloop"),
-        };
-        self.routing = RoutingSettings {
-            forward: forward.unwrap_or_default(),
-            sends_metadata: is_on("pico_query_metadata"),
-            invalidates_statements: is_on("pico_stmt_invalidation"),
-            sends_notices: is_on("routing_notices"),
-        };
-        self.planner = planner;
-        self.version += 1;
-        self.timeouts = timeouts;
-        self.has_escapes_in_strings =
-            self.raw(definitions::position("standard_conforming_strings")) == "off";
-        self.read_only = read_only;
-        (self.is_read_committed, self.is_repeatable_read) = (is_read_committed, is_repeatable_read);
-        self.is_replica_session =
-            self.raw(definitions::position(definitions::REPLICATION_ROLE)) == "replica";
-        self.style = style;
-        self.encoding = encoding;
-        self.refresh_replica_settings();
-        self.refresh_tracking();
-    }
 }
 
 /// Returns whether `name` is the setting of a transaction mode, which lasts only for the current
@@ -906,43 +729,6 @@ fn split_values(setting: &Setting, text: &str) -> Vec<String> {
         definitions::SettingKind::List => value::split_list(text),
         _ => vec![text.to_owned()],
     }
-}
-
-fn check_custom_size(bytes: usize) -> SqlResult<()> {
-    if bytes > CUSTOM_BYTES_MAX {
-        let message = format!("custom settings exceed {CUSTOM_BYTES_MAX} bytes");
-        return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
-    }
-    Ok(())
-}
-
-fn check_custom_name(name: &str) -> SqlResult<()> {
-    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
-    let is_part = |c: char| is_letter(c) || c.is_ascii_digit() || c == '$';
-    let invalid = || {
-        let message = format!("invalid configuration parameter name \"{name}\"");
-        SqlError::new(SqlState::InvalidName, message)
-    };
-    if !name.split('.').all(|part| part.starts_with(is_letter) && part.chars().all(is_part)) {
-        let hint = "Use unquoted identifiers separated by periods, such as app.tenant.";
-        return Err(invalid().with_hint(hint));
-    }
-    // A misspelled limit would otherwise be stored as a custom setting, and have no effect.
-    let own = [MEMORY_LIMIT_SETTING, REPLICASETS_SETTING, basalt_types::function_def::ROUTE_BY];
-    if name.split('.').next().is_some_and(|prefix| prefix.eq_ignore_ascii_case("basalt"))
-        && !own.iter().any(|known| known.eq_ignore_ascii_case(name))
-    {
-        return Err(invalid().with_detail("\"basalt\" is a reserved prefix."));
-    }
-    Ok(())
-}
-
-fn is_custom(name: &str) -> bool {
-    name.split_once('.').is_some_and(|(prefix, _)| {
-        !["plpgsql", "pg_stat_statements", "pg_trgm"]
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(prefix))
-    })
 }
 
 fn unknown(name: &str) -> SqlError {

@@ -4,12 +4,12 @@
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range};
 
+use super::{AggKind, Aggregate, BYTEA, INT8, JSONB, UNIQUE_KEY_AGGREGATES};
 use crate::Entry;
 use crate::cast::float_overflow;
 use crate::functions::json::standard;
 use crate::functions::{bit_string, money};
 use crate::statistical_aggregates::{self, Moments, Statistic};
-use super::{AggKind, Aggregate, UNIQUE_KEY_AGGREGATES, INT8, BYTEA, JSONB};
 
 /// The number of inputs that `range_agg` collects at least before it merges them into its result.
 const PENDING_RANGES_MIN: usize = 64;

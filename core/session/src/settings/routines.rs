@@ -8,7 +8,8 @@ use basalt_base::SqlResult;
 use basalt_parser::SetScope;
 use basalt_types::function_def::FunctionDef;
 
-use super::{SettingOverrides, SettingValues, Settings, find, is_custom};
+use super::custom::is_custom;
+use super::{SettingOverrides, SettingValues, Settings, find};
 
 /// The settings to restore when a routine returns.
 pub struct CallerSettings {

@@ -2,19 +2,19 @@
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_runtime::WorkKind;
-use basalt_types::byte_arena::ByteArena;
 use basalt_types::RowWrite;
+use basalt_types::byte_arena::ByteArena;
 
+use super::{Store, WrittenKey};
+use crate::btree::LOOKUPS_MAX;
 use crate::dropped_buckets::KeyPosition;
+use crate::inline_key::KeyRef;
 use crate::intents::{Intents, LargeWrite};
+use crate::mvcc_tree::{MvccTree, VersionChain};
+use crate::ordered_map::KeyRange;
 use crate::scan::BucketScan;
 use crate::table::{EntryScan, Fetch, IndexHit, Table, VisibleVersion, visible_version};
 use crate::version::{AsOf, VersionRef};
-use crate::btree::LOOKUPS_MAX;
-use crate::inline_key::KeyRef;
-use crate::mvcc_tree::{MvccTree, VersionChain};
-use crate::ordered_map::KeyRange;
-use super::{Store, WrittenKey};
 
 impl Store {
     /// Looks up the row with the primary key `key` and returns the version that is visible at the
@@ -294,7 +294,12 @@ impl Store {
         Some(table)
     }
 
-    pub(super) fn chain(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
+    pub(super) fn chain(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> Option<VersionChain<'_>> {
         self.tables.get(&table)?.chain(bucket, key)
     }
 }

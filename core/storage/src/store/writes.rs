@@ -5,9 +5,9 @@ use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
+use super::{Store, WrittenKey, pop_above, sorted_runs};
 use crate::table::Table;
 use crate::version::{AsOf, VersionRef};
-use super::{Store, WrittenKey, pop_above, sorted_runs};
 
 impl Store {
     /// Applies a log entry's writes at timestamp `ts`. Returns `false` and does nothing if the
