@@ -30,7 +30,7 @@ use basalt_types::trigger::TriggerDef;
 use basalt_types::{Datum, RowLayout};
 
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
-use crate::foreign_key::{ChildUse, KeyTask};
+use crate::foreign_key::{ChildUse, FkAction, FkConstraint, KeyTask};
 use crate::logical::CteScan;
 use crate::physical::Access;
 use crate::{
@@ -248,8 +248,19 @@ impl Prepared {
             Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
             source => matches!(source, Physical::Values { .. }),
         };
+        // A single parent can have any number of children.
+        let changes_children = |key: &FkConstraint| {
+            let is_delete = matches!(self.plan, Plan::Delete(_));
+            let action = if is_delete { &key.on_delete } else { &key.on_update };
+            key.may_lose_parents && matches!(action, FkAction::Cascade | FkAction::Set(_))
+        };
+        let is_bounded = is_listed
+            && !self
+                .foreign_keys
+                .as_ref()
+                .is_some_and(|plan| plan.keys.iter().any(changes_children));
         let effects = &self.access.effects;
-        !(is_listed || effects.may_wait || effects.has_lasting_effects || effects.notifies)
+        !(is_bounded || effects.may_wait || effects.has_lasting_effects || effects.notifies)
             && self.procedural.is_none()
             && self.analyze.is_none()
             && !self.access.is_internal

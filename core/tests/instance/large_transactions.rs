@@ -479,6 +479,23 @@ fn cascade_deletes_more_children_than_it_can_lock() {
 }
 
 #[test]
+fn action_of_one_parent_changes_children_that_take_most_of_the_memory() {
+    for level in ["serializable", "read committed"] {
+        let mut session = loaded_replica_set(1);
+        let create = "create table p (id int primary key); insert into p values (0);
+            alter table t add foreign key (v) references p on update cascade on delete set null";
+        session.expect(create, "ALTER TABLE");
+        session.expect(&format!("begin isolation level {level}"), "BEGIN");
+        session.expect("update p set id = 1 where id = 0", "UPDATE 1");
+        session.expect("commit", "COMMIT");
+        session.expect(TOTALS, UPDATED);
+        session.expect("delete from p where id = 1", "DELETE 1");
+        session.expect("select count(*) from t where v is null", "\n2400\n");
+        check_clean(&mut session.world);
+    }
+}
+
+#[test]
 fn after_triggers_fire_for_rows_that_take_most_of_the_memory() {
     let mut session = loaded_replica_set(1);
     let create = "create sequence s;

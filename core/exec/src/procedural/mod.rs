@@ -11,7 +11,7 @@
 //! | `suspended` | a lazy query between two fetches |
 
 mod interface;
-mod part_rows;
+pub(crate) mod part_rows;
 mod runner;
 mod suspended;
 

@@ -1,4 +1,5 @@
-//! The rows of one [part](Part) of a procedural statement.
+//! The rows of one [part](Part) of a procedural statement, or of its search for the children that a
+//! referential action changes.
 //!
 //! | consumer | rows |
 //! |---|---|
@@ -71,6 +72,29 @@ impl PartRows {
         }
     }
 
+    /// Runs the internal `statement`, which sees the procedural statement's writes so far, and returns
+    /// its rows. They can be read once.
+    pub fn of_step(statement: Arc<Prepared>, context: &ExecContext<'_>) -> SqlResult<PartRows> {
+        let mut sink = PartSink::new(context.memory, Some(context.memory.buffer_bytes()));
+        context.sql_runner()?.run(&statement, &[], &mut sink)?;
+        Ok(PartRows {
+            statement,
+            params: Vec::new(),
+            is_read_once: true,
+            pages: None,
+            spool: sink.take_spool(),
+            rows: sink.rows,
+            first: 0,
+            error: None,
+            is_scanned: false,
+        })
+    }
+
+    /// Returns whether no row has been fetched.
+    pub fn is_empty(&self) -> bool {
+        self.first + self.rows.len() == 0
+    }
+
     /// Fetches the first page before a scan asks for it.
     pub fn fetch_early(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         self.pages.map_or(Ok(()), |pages| self.fetch_page(pages, context))
@@ -127,10 +151,7 @@ impl PartRows {
         let is_full = self.error.is_none()
             && pages.first().is_some_and(|limit| sink.rows.len() as u64 == *limit);
         self.pages = is_full.then(|| &pages[1..]);
-        self.spool = sink.spool.map(|(mut spool, block)| {
-            spool.push_last(block.into_bytes());
-            spool
-        });
+        self.spool = sink.take_spool();
         if self.rows.is_empty() {
             self.rows = sink.rows;
             return Ok(());
@@ -195,6 +216,13 @@ struct PartSink<'a> {
 impl<'a> PartSink<'a> {
     fn new(memory: &'a Memory, kept_bytes_max: Option<usize>) -> PartSink<'a> {
         PartSink { memory, kept_bytes_max, rows: Vec::new(), bytes: 0, spool: None }
+    }
+
+    /// Returns the complete spool of the rows after `rows`, if there is one.
+    fn take_spool(&mut self) -> Option<Spool> {
+        let (mut spool, block) = self.spool.take()?;
+        spool.push_last(block.into_bytes());
+        Some(spool)
     }
 }
 

@@ -518,7 +518,7 @@ pub(super) fn batch_bytes(memory: &Memory) -> usize {
 
 /// Writes the queued changes of a command whose rows may take each other's keys, but only if the
 /// command would otherwise run out of memory. A row then cannot take a key that a later batch gives
-/// up, which is still more lenient than PostgreSQL's check after each row.
+/// up. PostgreSQL, which checks after each row, has the same restriction for its own order of rows.
 fn flush_dependent_keys(
     writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,

@@ -17,7 +17,9 @@ use super::foreign_keys::KeyQueue;
 use super::table_writer::{KeyDependence, TableWriter, batch_bytes};
 use super::triggers::{QueuedTrigger, is_after_row};
 use super::{StatementWrites, exclusions};
+use crate::memory::row_bytes;
 use crate::operator::Row;
+use crate::procedural::part_rows::PartRows;
 use crate::{ExecContext, ReturningSink};
 use actions::ActionExec;
 
@@ -34,6 +36,9 @@ pub struct FinalStages<'p> {
 struct KeyStage<'p> {
     /// The search, or `None` once it is complete.
     search: Option<KeyTaskExec<'p>>,
+    /// The result of a procedural statement's search and the position of its next row, until all
+    /// rows have been moved to `children`.
+    result: Option<(Box<PartRows>, usize)>,
     /// The children that have been found and not yet passed to `action`.
     children: VecDeque<Row>,
     action: Option<ActionExec<'p>>,
@@ -198,15 +203,16 @@ impl<'p> KeyStage<'p> {
             let search = checks::child_search(plan, &task)?;
             let mut statement = writes.prepared.key_statement(task);
             statement.access.relations.columns_read.child_search = search.map(Arc::new);
-            let children = context.fetch(&Arc::new(statement))?;
+            let children = PartRows::of_step(Arc::new(statement), context)?;
             writes.read_after = Some(context.sql_runner()?.completed_statements()?);
             if let Some(action) = action.as_ref().filter(|_| !children.is_empty()) {
                 action.check_transition_tables(writes)?;
             }
-            return Ok(KeyStage { search: None, children: children.into(), action });
+            let result = (!children.is_empty()).then(|| (Box::new(children), 0));
+            return Ok(KeyStage { search: None, result, children: VecDeque::new(), action });
         }
         let search = Some(KeyTaskExec::new(plan, task));
-        Ok(KeyStage { search, children: VecDeque::new(), action })
+        Ok(KeyStage { search, result: None, children: VecDeque::new(), action })
     }
 
     /// Continues the search, if it is incomplete, and adds the rows that it finds to `children`.
@@ -231,17 +237,32 @@ impl<'p> KeyStage<'p> {
         Poll::Ready(Ok(()))
     }
 
+    /// Moves the next batch of `result` to `children`.
+    fn read_result(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        let Some((rows, at)) = &mut self.result else { return Poll::Ready(Ok(())) };
+        let Some(batch) = ready!(rows.batch_at(*at, context))? else {
+            self.result = None;
+            return Poll::Ready(Ok(()));
+        };
+        *at += batch.len();
+        // Reading the batch has released the same amount, so this cannot exceed a limit.
+        context.memory.charge(batch.iter().map(|row| row_bytes(row)).sum());
+        self.children.extend(batch);
+        Poll::Ready(Ok(()))
+    }
+
     fn advance(
         &mut self,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
-        while self.search.is_some() || !self.children.is_empty() {
+        while self.search.is_some() || self.result.is_some() || !self.children.is_empty() {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
             match self.action.as_mut().filter(|_| !self.children.is_empty()) {
                 Some(action) => action.apply(&mut self.children, writes, context)?,
+                None if self.result.is_some() => ready!(self.read_result(context))?,
                 None => ready!(self.search(writes, context))?,
             }
         }
