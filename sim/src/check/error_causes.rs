@@ -376,7 +376,7 @@ impl ErrorCauses {
             2 * lasted_ms >= timeout_ms
                 || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
         };
-        self.concurrent(request, GRACE_NS, faults).any(cancels)
+        self.concurrent(request, self.notice_ns, faults).any(cancels)
             || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
             || request.op.is_none() && self.requests.iter().any(sets_timeout)
     }
@@ -403,6 +403,11 @@ impl ErrorCauses {
         };
         let follows_change =
             || is_recent(self.disturbances.last_change(&participants, during.until_ns));
+        let is_commit_interrupted = || {
+            self.is_interrupted(request, faults)
+                && (matches!(request.op, None | Some(Op::Database { .. }))
+                    || self.is_canceled(request, faults))
+        };
         let has_struck = |kinds| {
             is_disturbed && self.disturbances.has_struck(kinds, &participants, during.until_ns)
         };
@@ -419,7 +424,7 @@ impl ErrorCauses {
             // A request waits for a leader, unless it is known that there is none.
             "57P03" if !is_slow => is_recent(self.unavailable_until(request, &participants)),
             // A caller waits for its response, unless something ends the call.
-            "08007" if !is_slow && !self.is_interrupted(request, faults) => follows_change(),
+            "08007" if !is_slow && !is_commit_interrupted() => follows_change(),
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
@@ -516,9 +521,9 @@ impl ErrorCauses {
         }
         let is_unfounded = named_row(error).is_some() && !overlaps_write;
         let is_read_only = self.is_read_only(request);
-        // Only a schema change or a copy reports a conflict in the catalog as a lost transaction.
+        // Only a schema change or a copy reports a conflict in the catalog as a loss or a move.
         let blames_schema =
-            claim != Claim::Loss || request.workload.is_copy() || self.changes_catalog(request);
+            !matches!(claim, Claim::Loss | Claim::Move) || request.workload.is_copy() || self.changes_catalog(request);
         let is_injected = self.buggify && (claim != Claim::Loss || self.has_revoked_snapshots);
         if overlaps_write
             && !is_read_only
