@@ -244,7 +244,7 @@ fn rollback_to_savepoint_unblocks_waiter_after_deadlock() {
          b: begin => BEGIN
          b: update t set v = 0 where id = 2 => UPDATE 1
          b: update t set v = 1 where id = 1 => ...
-         a: update t set v = 0 where id = 2 => 40P01
+         a: update t set v = 0 where id = 2 => directly or indirectly waits for it
          a: rollback to s => ROLLBACK
          a: update t set v = 0 where id = 2 => ...
          b => UPDATE 1

@@ -522,8 +522,9 @@ impl ErrorCauses {
         let is_unfounded = named_row(error).is_some() && !overlaps_write;
         let is_read_only = self.is_read_only(request);
         // Only a schema change or a copy reports a conflict in the catalog as a loss or a move.
-        let blames_schema =
-            !matches!(claim, Claim::Loss | Claim::Move) || request.workload.is_copy() || self.changes_catalog(request);
+        let blames_schema = !matches!(claim, Claim::Loss | Claim::Move)
+            || request.workload.is_copy()
+            || self.changes_catalog(request);
         let is_injected = self.buggify && (claim != Claim::Loss || self.has_revoked_snapshots);
         if overlaps_write
             && !is_read_only
