@@ -2,8 +2,8 @@
 
 use crate::print::string;
 use crate::tree::{
-    Expr, Function, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction, JsonFunction, JsonInput,
-    JsonKind, JsonMember, JsonTable, JsonValue, JsonVariable, JsonWrapper, TypeName,
+    Expr, JsonBehavior, JsonColumn, JsonExpr, JsonExtraction, JsonFunction, JsonInput, JsonKind,
+    JsonMember, JsonTable, JsonValue, JsonVariable, JsonWrapper, TypeName,
 };
 use crate::writer::{Print, SqlWriter, commas, optional, prefixed, put, when};
 
@@ -127,17 +127,6 @@ impl Print for JsonExpr {
             extraction.print(w);
         }
         ")".print(w);
-    }
-}
-
-/// Prints `call`, which is a `JSON_ARRAYAGG` or `JSON_OBJECTAGG`, up to its closing parenthesis.
-pub(crate) fn print_aggregate(call: &Function, w: &mut SqlWriter) {
-    let omits_nulls = call.name.name.ends_with("_strict");
-    if let [key, value] = &call.args.exprs[..] {
-        put!(w, "JSON_OBJECTAGG(", key, " : ", value, when(omits_nulls, " ABSENT ON NULL"));
-        put!(w, when(call.name.name.contains("_unique"), " WITH UNIQUE KEYS"), ")");
-    } else {
-        put!(w, "JSON_ARRAYAGG(", call.args, when(!omits_nulls, " NULL ON NULL"), ")");
     }
 }
 

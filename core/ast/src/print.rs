@@ -854,7 +854,7 @@ impl Print for Function {
         } else if self.args.exprs.is_empty() {
             return self.name.name.to_ascii_uppercase().print(w);
         } else {
-            crate::json::print_aggregate(self, w);
+            print_json_aggregate(self, w);
         }
         enclosed(" WITHIN GROUP (ORDER BY ", &self.within_group).print(w);
         enclosed(" FILTER (WHERE ", self.filter.as_slice()).print(w);
@@ -863,6 +863,17 @@ impl Print for Function {
             Some(Window::Spec(window)) => put!(w, " OVER (", window, ")"),
             None => {}
         }
+    }
+}
+
+/// Prints `call`, which is a `JSON_ARRAYAGG` or `JSON_OBJECTAGG`, up to its closing parenthesis.
+fn print_json_aggregate(call: &Function, w: &mut SqlWriter) {
+    let omits_nulls = call.name.name.ends_with("_strict");
+    if let [key, value] = &call.args.exprs[..] {
+        put!(w, "JSON_OBJECTAGG(", key, " : ", value, when(omits_nulls, " ABSENT ON NULL"));
+        put!(w, when(call.name.name.contains("_unique"), " WITH UNIQUE KEYS"), ")");
+    } else {
+        put!(w, "JSON_ARRAYAGG(", call.args, when(!omits_nulls, " NULL ON NULL"), ")");
     }
 }
 
