@@ -108,10 +108,7 @@ impl<'a> ConflictingWrite<'a> {
         };
         let table = named;
         let values = vec![format!("{subject} of relation \"{}\" {writer}.", table.name)];
-        let redacted_detail = Some(format!(
-            "A row of relation \"{}\" was changed by another transaction.",
-            table.name
-        ));
+        let redacted_detail = Some(changed_table(&table.name));
         error.with_quoted_values(QuotedValues {
             table: table.id,
             owner: table.owner,
@@ -164,9 +161,25 @@ impl OpenTransaction {
             {
                 conflict("a table that it read has since been written, and the writes flushed")
             }
-            None => read_conflict(),
+            // Validation is less exact than the search, for example if a row's old version is on disk.
+            None => {
+                let written = store.written_after(at, |table| has_read(&table));
+                let mut tables = written.take(WRITES_SEARCHED_MAX).map(|(table, ..)| table);
+                match tables.find(has_read).and_then(|table| store.table(table)) {
+                    Some(table) => {
+                        let named = table.indexed_table().and_then(|id| store.table(id));
+                        read_conflict().with_detail(changed_table(&named.unwrap_or(table).name))
+                    }
+                    None => read_conflict(),
+                }
+            }
         }
     }
+}
+
+/// Returns the detail of a conflict on an unnamed row of the table `name`.
+fn changed_table(name: &str) -> String {
+    format!("A row of relation \"{name}\" was changed by another transaction.")
 }
 
 impl Transactions {
