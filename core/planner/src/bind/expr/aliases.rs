@@ -6,9 +6,9 @@ use basalt_ast::{self as ast, Arguments, Operator, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CastContext, Expr, function, operator};
-use basalt_types::SqlType;
 use basalt_types::function_def::{AliasKind, FunctionDef};
 use basalt_types::stored_tree::Dependency;
+use basalt_types::{Datum, SqlType};
 
 use super::arguments::Notation;
 use super::sql_function::call_signature;
@@ -45,7 +45,7 @@ impl Binder<'_> {
         written: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let chosen = self.choose_user_operator(op, &operands);
+        let chosen = self.choose_user_operator(op, operands.each_ref());
         let [mut left, mut right] = operands;
         let Some((def, is_exact)) = chosen else {
             if op.name == "||" {
@@ -72,18 +72,32 @@ impl Binder<'_> {
         }
     }
 
-    /// Builds the comparison of a value with one bound of `BETWEEN`. Fails with `0A000` if PostgreSQL
-    /// would use a user-defined operator.
-    pub(super) fn bound_comparison(
-        &mut self,
-        symbol: &'static str,
-        operands: [Expr; 2],
-    ) -> SqlResult<Expr> {
-        if let Some((def, true)) = self.choose_user_operator(&Operator::new(symbol), &operands) {
-            return Err(SqlError::unsupported(format!("{} in BETWEEN", def.description())));
+    /// Fails with `0A000` if PostgreSQL would compare `operands` with a user-defined operator `op`,
+    /// because `construct`, such as `BETWEEN`, can use only a built-in one.
+    pub(super) fn refuse_user_operator(
+        &self,
+        op: &Operator,
+        operands: [&Expr; 2],
+        construct: &str,
+    ) -> SqlResult<()> {
+        // No comparison with NULL depends on the operator.
+        let is_null =
+            |operand: &&Expr| matches!(operand, Expr::Constant { value: Datum::Null, .. });
+        match self.choose_user_operator(op, operands) {
+            Some((def, true)) if !operands.iter().any(is_null) => {
+                Err(SqlError::unsupported(format!("{} in {construct}", def.description())))
+            }
+            _ => Ok(()),
         }
-        let [value, bound] = operands;
-        self.exprs.binary(symbol, value, bound)
+    }
+
+    /// Like [`Binder::refuse_user_operator`], for a `construct` that compares with `=`.
+    pub(super) fn refuse_user_equality(
+        &self,
+        operands: [&Expr; 2],
+        construct: &str,
+    ) -> SqlResult<()> {
+        self.refuse_user_operator(&Operator::new("="), operands, construct)
     }
 
     /// Applies the user-defined cast to `text`, if there is one, to a `value` that `||` will convert
@@ -107,7 +121,7 @@ impl Binder<'_> {
     fn choose_user_operator(
         &self,
         op: &Operator,
-        operands: &[Expr; 2],
+        operands: [&Expr; 2],
     ) -> Option<(Arc<FunctionDef>, bool)> {
         if op.schema.is_none() && self.has_resolved_names() {
             return None;
@@ -115,7 +129,7 @@ impl Binder<'_> {
         let mut overloads =
             self.user_operators(op.schema.as_deref(), &op.name).into_iter().peekable();
         overloads.peek()?;
-        let given = operands.each_ref().map(|operand| operand.ty().uncollated());
+        let given = operands.map(|operand| operand.ty().uncollated());
         let assumed = match given {
             [SqlType::Unknown, ty] | [ty, SqlType::Unknown] => [ty, ty],
             types => types,

@@ -395,6 +395,7 @@ impl Binder<'_> {
             ("greatest", 1..) => self.exprs.greatest(args),
             ("least", 1..) => self.exprs.least(args),
             ("nullif", 2) => {
+                self.refuse_user_equality([&args[0], &args[1]], "NULLIF")?;
                 let right = args.remove(1);
                 self.exprs.null_if(args.remove(0), right)
             }

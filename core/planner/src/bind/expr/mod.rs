@@ -178,10 +178,7 @@ impl Binder<'_> {
             }
             E::Overlaps { left, right } => self.overlaps(left, right, at),
             E::Quantified { left, op, all, right } => self.quantified(left, op, right, *all, at),
-            E::Array(elements) => {
-                let elements = self.exprs(elements, at)?;
-                self.exprs.array(elements)
-            }
+            E::Array(elements) => self.array_of(elements, at),
             E::Indirection { root, path } => self.subscripts(root, path, at),
             E::Collate { expr, collation } => {
                 let input = self.expr(expr, at)?;
@@ -649,7 +646,9 @@ impl Binder<'_> {
                 true => self.expr(&arm.condition, at)?,
                 false => self.branch(&arm.condition, at)?,
             };
-            if operand.is_none() {
+            if let Some(operand) = &operand {
+                self.refuse_user_equality([operand, &when], "CASE")?;
+            } else {
                 when = self
                     .exprs
                     .condition("CASE/WHEN", when)
@@ -727,12 +726,14 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let Some([left, right]) = self.row_operands(left, right, at)? else {
             let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
+            self.refuse_user_equality([&left, &right], "IS DISTINCT FROM")?;
             return self.exprs.is_distinct(left, right, negated);
         };
         check_same_width(left.len(), right.len())?;
         let mut pairs = Vec::with_capacity(left.len());
         for (left, right) in left.iter().zip(right.iter()) {
             let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
+            self.refuse_user_equality([&left, &right], "IS DISTINCT FROM")?;
             pairs.push(self.exprs.is_distinct(left, right, negated)?);
         }
         Ok(if negated { Expr::and(pairs) } else { Expr::or(pairs) })
@@ -756,6 +757,12 @@ impl Binder<'_> {
         let input = self.operand(input, at)?;
         let list = list.iter().map(|element| self.operand(element, at));
         let mut list = list.collect::<SqlResult<Vec<Expr>>>()?;
+        // PostgreSQL gives several literals the type of the input, but compares a single one as it is.
+        let mut literals = list.iter().filter(|element| element.ty() == SqlType::Unknown);
+        if let (Some(literal), None) = (literals.next(), literals.next()) {
+            let op = Operator::new(if negated { "<>" } else { "=" });
+            self.refuse_user_operator(&op, [&input, literal], "IN")?;
+        }
         // Several literals take the type of the input, whereas `=` would compare them as OIDs.
         if input.ty().is_oid_alias() && list.len() > 1 {
             for element in list.iter_mut().filter(|element| element.ty() == SqlType::Unknown) {
@@ -795,10 +802,12 @@ impl Binder<'_> {
             self.charge_inlined_nodes(nodes)?;
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
-        let above = self.bound_comparison(above, [input.clone(), low])?;
+        self.refuse_user_operator(&Operator::new(above), [&input, &low], "BETWEEN")?;
+        let above = self.exprs.binary(above, input.clone(), low)?;
         // The first comparison may give a parameter the type that the upper bound needs.
         let high = self.operand(high, at)?;
-        let below = self.bound_comparison(below, [input, high])?;
+        self.refuse_user_operator(&Operator::new(below), [&input, &high], "BETWEEN")?;
+        let below = self.exprs.binary(below, input, high)?;
         if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
     }
 
@@ -944,6 +953,9 @@ impl Binder<'_> {
         } else {
             (self.visible_operand(bound.0)?, self.visible_elements(bound.1)?)
         };
+        if array.ty() == SqlType::Unknown && op.schema.is_none() {
+            self.refuse_user_operator(op, [&value, &array], if all { "ALL" } else { "ANY" })?;
+        }
         // With a schema, this is how `IN` is stored and dumped. It must match the same partial
         // indexes as the list that was written.
         let is_list = op.built_in_name().is_none()

@@ -69,6 +69,23 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds `ARRAY[written]`. Fails with `0A000` if the elements have a domain over an array,
+    /// because PostgreSQL then builds an array of arrays, and not one with a further dimension.
+    pub(super) fn array_of(
+        &mut self,
+        written: &[ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let elements = self.exprs(written, at)?;
+        if elements.first().is_some_and(|first| first.ty().element().is_some())
+            && let Some(oid) = self.common_domain(written.iter().zip(&elements), at)
+            && self.domain(oid).is_some_and(|domain| !domain.is_array)
+        {
+            return Err(SqlError::unsupported("an array of a domain over an array"));
+        }
+        self.exprs.array(elements)
+    }
+
     /// Binds a call of one of the user-defined `overloads` of `name`, and records the domain of its
     /// result. `args` are the bound forms of `arguments`.
     pub(super) fn user_function_value(
