@@ -19,6 +19,9 @@ use crate::wait;
 pub const CONCURRENT_READS: usize = 64;
 /// The disk is stalled if the oldest load makes no progress for this many election timeouts.
 const STALLED_TIMEOUTS: u32 = 2;
+/// The number of election timeouts after which a leader gives up a large transaction for that reason.
+/// The transaction's own files can keep a healthy disk busy for longer than `STALLED_TIMEOUTS`.
+const STALLED_TIMEOUTS_WITH_LARGE_WRITE: u32 = 16;
 
 /// Starts the disk reads of `wait`, and returns a future for their blocks. The reads fill the cache
 /// even if the future is dropped, so that a statement that restarts does not miss again.
@@ -65,8 +68,9 @@ fn end_load(state: &mut State, number: u64) {
     state.cold.pending_loads.remove(&number);
 }
 
-fn is_disk_stalled(state: &State) -> bool {
-    let timeout = state.env.config.times.group.election_timeout() * STALLED_TIMEOUTS;
+/// Returns whether the oldest load has made no progress for this number of election `timeouts`.
+fn is_disk_stalled(state: &State, timeouts: u32) -> bool {
+    let timeout = state.env.config.times.group.election_timeout() * timeouts;
     !state.cold.pending_loads.is_empty()
         && state.env.now.mono >= state.cold.read_progress_at + timeout
 }
@@ -81,7 +85,7 @@ pub async fn unless_disk_stalls<T>(
     let mut read = pin!(read);
     let mut stall = pin!(async {
         let interval = instance.borrow().env.config.times.group.election_timeout();
-        while !is_disk_stalled(&instance.borrow()) {
+        while !is_disk_stalled(&instance.borrow(), STALLED_TIMEOUTS) {
             wait::pause_for(instance, interval).await;
         }
         basalt_runtime::sometimes!("cold: a follower with stalled reads declines a query");
@@ -96,7 +100,12 @@ pub async fn unless_disk_stalls<T>(
 /// Transfers leadership if the disk has stopped answering reads. Raft cannot detect this, because
 /// the statements that wait for blocks append nothing to the log.
 pub fn transfer_if_disk_stalled(state: &mut State) {
-    if !is_disk_stalled(state) {
+    if !is_disk_stalled(state, STALLED_TIMEOUTS) {
+        return;
+    }
+    let has_large_write =
+        state.transactions.has_spilled_writes() || state.replicas.has_large_commit();
+    if has_large_write && !is_disk_stalled(state, STALLED_TIMEOUTS_WITH_LARGE_WRITE) {
         return;
     }
     let Some(shard) = state.replicas.shard.as_mut().filter(|shard| shard.group.is_leader()) else {

@@ -272,6 +272,19 @@ fn crash_keeps_all_deferred_writes_or_none() {
 }
 
 #[test]
+fn slow_read_of_spilled_writes_does_not_cost_the_leader_its_transaction() {
+    let mut world = loaded_replica_set(3).world;
+    run_until(&mut world, &format!("begin; {}", updates()), |world| world.is_ready(0, OTHER));
+    world.nodes[0].hung_reads = usize::MAX;
+    world.query(0, OTHER, "commit");
+    step_until(&mut world, |world| world.nodes[0].hung_reads < usize::MAX);
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.leaders(GroupId(1)), [0]);
+    // A disk that really hangs still does.
+    step_until(&mut world, |world| world.leaders(GroupId(1)).iter().any(|at| *at != 0));
+}
+
+#[test]
 fn follower_that_restarts_during_the_commit_gets_all_writes() {
     let mut session = loaded_replica_set(3);
     run_until(&mut session.world, &format!("begin; {} commit", updates()), has_stored_entries);

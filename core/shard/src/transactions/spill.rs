@@ -100,6 +100,11 @@ impl Transactions {
         self.may_spill
     }
 
+    /// Returns whether any open transaction has spilled writes.
+    pub fn has_spilled_writes(&self) -> bool {
+        self.open.values().any(|open| open.writes.has_spilled_writes())
+    }
+
     /// Returns the bytes in memory of the tables in `store` whose rows the transaction `id` may
     /// replace or drop.
     pub fn replaceable_bytes(&self, store: &Store, id: TransactionId) -> u64 {
