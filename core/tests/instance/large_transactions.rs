@@ -492,6 +492,19 @@ fn cascade_deletes_more_children_than_it_can_lock() {
 }
 
 #[test]
+fn narrow_rows_whose_intents_would_not_fit_are_deleted() {
+    let mut session = small_replica_set(1);
+    session.expect("create table n (id int primary key)", "CREATE TABLE");
+    for first in (1..60_000).step_by(5_000) {
+        let load = format!("insert into n select {first} + g from generate_series(0, 4999) g");
+        session.expect(&load, "INSERT 0 5000");
+    }
+    session.expect("delete from n where id % 1000 <> 0", "DELETE 59940");
+    session.expect("select count(*) from n", "\n60\n");
+    check_clean(&mut session.world);
+}
+
+#[test]
 fn action_of_one_parent_changes_children_that_take_most_of_the_memory() {
     for level in ["serializable", "read committed"] {
         let mut session = loaded_replica_set(1);

@@ -68,6 +68,9 @@ const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
 /// Spilled writes become intents only if the free memory is this multiple of their size. The rest
 /// is for the keys of the intents and for the log.
 const INTENT_ROOM_FACTOR: u64 = 3;
+/// The smallest size in bytes with which a write counts for that purpose. An intent takes about 150
+/// bytes besides its row, so the multiple would not cover a delete or a narrow row.
+const INTENT_WRITE_BYTES_MIN: u64 = 96;
 
 /// Returns whether `writes` exceed `entry_rows` rows or the byte limit of one log entry.
 pub fn is_large(writes: &[RowWrite], entry_rows: usize) -> bool {
@@ -119,7 +122,9 @@ impl DeferredGrowth {
         let (store, buffer) = (&shard.store, state.transactions.writes_of(id)?.built_store()?);
         let in_memory = || buffer.tables().filter(|table| !store.is_cold(table.id));
         let spilled = || in_memory().filter_map(|table| buffer.spilled_writes(table.id));
-        let bytes: u64 = spilled().map(|writes| writes.buffered_bytes()).sum();
+        let bytes: u64 = spilled()
+            .map(|writes| writes.buffered_bytes().max(writes.versions() * INTENT_WRITE_BYTES_MIN))
+            .sum();
         let free = state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Growth);
         let is_deferred = INTENT_ROOM_FACTOR * bytes > free
             || bytes > 0 && store.bytes() > state.env.config.limits.cold.defer_at;

@@ -143,7 +143,7 @@ impl Default for SpilledWrites {
 
 impl SpilledWrites {
     /// Returns the number of row versions, including those that were rolled back.
-    pub(crate) fn versions(&self) -> u64 {
+    pub fn versions(&self) -> u64 {
         self.versions
     }
 
