@@ -9,6 +9,7 @@ import signal
 import subprocess
 import time
 
+import psycopg
 import pytest
 
 from tests.harness.cluster import Cluster
@@ -218,6 +219,23 @@ def test_table_of_half_the_limit_is_loaded_updated_and_restored(replicas, pytest
                     client.send_signal(signal.SIGINT)
             assert client.returncode != 0
             check()
+
+
+def test_insert_of_many_narrow_rows_keeps_to_the_limit():
+    limit, rows = 64 * MIB, 500_000
+    cluster = Cluster(1)
+    (node,) = cluster.nodes
+    node.flags = ["--memory", str(limit)]
+    with cluster, psycopg.connect(node.url(), autocommit=True) as db:
+        db.execute("CREATE TABLE n (id int PRIMARY KEY)")
+        for _ in range(3):
+            with db.transaction():
+                db.execute("TRUNCATE n")
+                db.execute(f"INSERT INTO n SELECT g FROM generate_series(1, {rows}) g")
+        assert db.execute("SELECT count(*) FROM n").fetchone() == (rows,)
+        peak = peak_without_program(node.process.pid)
+        print(f"peak: {peak / limit:.2f}")
+        assert peak <= RESIDENT_MAX * limit
 
 
 def test_small_log_entries_do_not_retain_large_messages():

@@ -42,6 +42,8 @@ const STEPS_PER_ROW: u64 = 1_000;
 const WRITE_BYTES: usize = 16;
 const DELETE_BYTES: usize = 56;
 const VALUE_BYTES: usize = 4;
+/// The memory of a narrow row once the commit has decoded its write, in bytes.
+const WRITE_BYTES_MIN: usize = 96;
 
 /// Returns whether the changes of `prepared` are expected to exceed the memory of a statement.
 pub async fn exceeds_memory(
@@ -213,7 +215,7 @@ impl Estimator<'_> {
             _ => {}
         }
         let bytes = |value: &Datum| value.memory_bytes() - size_of::<Datum>() + VALUE_BYTES;
-        Some(WRITE_BYTES + new.iter().map(bytes).sum::<usize>())
+        Some(WRITE_BYTES_MIN.max(WRITE_BYTES + new.iter().map(bytes).sum::<usize>()))
     }
 
     fn evaluate<T>(&self, body: impl FnOnce(&EvalContext<'_>) -> T) -> T {
