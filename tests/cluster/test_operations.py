@@ -107,8 +107,8 @@ def test_first_ports_of_a_process_outlive_its_first_instance(count):
     def serves():
         try:
             with psycopg.connect(node.url()) as db:
-                # A session's process ID contains the Raft ID of its instance.
-                return value(db, "SELECT pg_backend_pid() >> 18") == 2 and node.health()["ready"]
+                # A session's process ID contains the Raft ID of its instance, and the first has 1.
+                return value(db, "SELECT pg_backend_pid() >> 18") > 1 and node.health()["ready"]
         except (psycopg.OperationalError, OSError):
             return False
 
@@ -406,7 +406,7 @@ def test_another_user_cannot_join_or_control_a_local_cluster():
         binary = shutil.copy(server_binary(), home)
         ports = "--pg-listen :0 --http-listen :0"
         with servers(home, f"run --listen :{port} {ports}"):
-            wait_until(lambda: basalt(home, "status", f"--peer=:{port}").returncode == 0)
+            wait_until(lambda: f":{port} " in basalt(home, "status", f"--peer=:{port}").stdout)
             uuid = basalt(home, "status", f"--peer=:{port}").stdout.split(f":{port} ")[1].split()[0]
             join = f"run --data-dir other --listen :{other} {ports}"
             for command in ("status", f"expel --instance-uuid {uuid}", join):

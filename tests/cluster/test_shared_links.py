@@ -93,6 +93,14 @@ def test_killed_process_releases_its_locks_and_rejoins():
         sessions[0].execute("SET statement_timeout = '30s'; UPDATE t SET n = 1")
         victim.start()
         victim.wait_ready()
-        cluster.wait_online(6)
-        sessions += connect_to_each_instance([victim])
+
+        def reconnects():
+            # The ring may still list the instances as online from before the kill.
+            try:
+                sessions.extend(connect_to_each_instance([victim]))
+                return True
+            except psycopg.OperationalError:
+                return False
+
+        wait_for(reconnects, seconds=60)
         wait_for(lambda: all_read(100) and connections(cluster) <= 18, seconds=60)
