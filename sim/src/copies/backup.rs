@@ -158,6 +158,11 @@ fn check_earlier_state(
         _ => (&backups[0].0, backups[0].1),
     };
     let (name, until) = (format!("backup {}", backup.id), Timestamp(stamp));
+    let mut clock_errors = backup.last.iter().flat_map(|last| &last.clock_errors);
+    if clock_errors.any(|(first, last)| (*first..=*last).contains(&until)) {
+        // A restore to such a stamp is refused, because it would not be one to that time.
+        return Ok(());
+    }
     let mut target = restore(store, &backup.id, Some(until), rng)?;
     reference.check_state(&mut target, &name, Position::after_group(until).0)?;
     let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.stamp == until) else {
