@@ -55,8 +55,16 @@ fn the_database_passes() {
 
 /// Runs seeds with only `features` until one satisfies `is_reached`. All of them must pass. Unlike a
 /// fixed seed, this keeps testing the same branch when a change of the code alters the schedule.
-fn assert_reaches(features: &[Feature], goal: &str, is_reached: impl Fn(&Verdict) -> bool) {
-    let found = (0..60).find(|seed| {
+///
+/// The search starts at `last_seed`, which reached the goal when it was recorded, and usually ends
+/// there. `--nocapture` prints the seed to record.
+fn assert_reaches(
+    features: &[Feature],
+    last_seed: u64,
+    goal: &str,
+    is_reached: impl Fn(&Verdict) -> bool,
+) {
+    let found = (last_seed..60).chain(0..last_seed).find(|seed| {
         let verdict = run(&plan_of(features, *seed));
         assert_eq!(verdict.failure, None, "{features:?}, seed {seed}");
         is_reached(&verdict)
@@ -77,39 +85,39 @@ fn faults_that_wait_for_a_step_take_effect() {
         (&[Mixed, Steps, Sharded], &[StepPause, StepPartition]),
     ];
     for (features, kinds) in cases {
-        assert_reaches(features, &format!("{kinds:?}"), |verdict| {
+        assert_reaches(features, 0, &format!("{kinds:?}"), |verdict| {
             kinds.iter().all(|kind| verdict.coverage.count(*kind) > 0)
         });
     }
 }
 
 /// Rare branches that once had a bug, and comparisons that a run may skip, each with the features
-/// that lead to it.
-const REGRESSIONS: &[(&str, &[Feature])] = &[
-    (SERVED_DURING_FAULT, &[Registers, Sharded, Outage]),
-    (SERVED_DURING_FAULT, &[Bank, TierOutage]),
-    ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls]),
-    ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
-    ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers]),
-    ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup]),
-    ("schema: a new table waits for an abandoned one", &[Databases, Backup]),
-    ("feed: a copy is compared with the history", &[Feed, Backup]),
-    ("feed: a live copy is compared with the history", &[Feed, LiveCopy]),
-    ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves]),
-    ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify]),
-    ("governor: buckets move by load", &[HotSpots, Paced]),
-    ("copy: rows are loaded directly", &[Loads]),
-    ("expiry: a row cannot be deleted", &[Expiry, Paced]),
-    ("relay: envelope forwarded", &[Mixed, Permanent]),
-    ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
-    ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),
-    ("transaction IDs: an abandoned ID cannot commit", &[Outbox, Replicated, Buggify]),
+/// that lead to it and the seed that last did.
+const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
+    (SERVED_DURING_FAULT, &[Registers, Sharded, Outage], 0),
+    (SERVED_DURING_FAULT, &[Bank, TierOutage], 0),
+    ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls], 1),
+    ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps], 0),
+    ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers], 0),
+    ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup], 0),
+    ("schema: a new table waits for an abandoned one", &[Databases, Backup], 37),
+    ("feed: a copy is compared with the history", &[Feed, Backup], 0),
+    ("feed: a live copy is compared with the history", &[Feed, LiveCopy], 1),
+    ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves], 0),
+    ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify], 17),
+    ("governor: buckets move by load", &[HotSpots, Paced], 1),
+    ("copy: rows are loaded directly", &[Loads], 0),
+    ("expiry: a row cannot be deleted", &[Expiry, Paced], 0),
+    ("relay: envelope forwarded", &[Mixed, Permanent], 10),
+    ("forwarded write: lost response is found in the log", &[Notifications, Failovers], 5),
+    ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays], 0),
+    ("transaction IDs: an abandoned ID cannot commit", &[Outbox, Replicated, Buggify], 8),
 ];
 
 #[test]
 fn branches_that_once_had_a_bug_are_reached_and_pass() {
-    for (mark, features) in REGRESSIONS {
-        assert_reaches(features, mark, |verdict| verdict.marks.contains_key(mark));
+    for (mark, features, last_seed) in REGRESSIONS {
+        assert_reaches(features, *last_seed, mark, |verdict| verdict.marks.contains_key(mark));
     }
 }
 
@@ -141,7 +149,7 @@ fn site_loss_is_measured_by_its_probes_and_audited_on_the_arbiter() {
 fn degraded_replica_set_refuses_writes() {
     let is_refused =
         |entry: &Entry| matches!(&entry.outcome, Outcome::Fail(error) if error.ends_with(DEGRADED));
-    assert_reaches(&[Registers, SiteLoss, RedundantWrites], "a refusal", |verdict| {
+    assert_reaches(&[Registers, SiteLoss, RedundantWrites], 7, "a refusal", |verdict| {
         verdict.history.entries.iter().any(is_refused)
     });
 }
@@ -184,7 +192,7 @@ fn site_loss_drops_no_response_of_a_follower_that_stays_reachable() {
 
 #[test]
 fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
-    assert_reaches(&[Policies, Sharded], "both kinds of detail", |verdict| {
+    assert_reaches(&[Policies, Sharded], 0, "both kinds of detail", |verdict| {
         let has_error = |is_tenant, text| {
             let executions =
                 verdict.shared.iter().filter(|execution| execution.is_tenant == is_tenant);
