@@ -8,7 +8,7 @@ use basalt_parser::LikeOptions;
 pub use basalt_parser::OnCommit;
 
 /// The plan of one DDL statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Ddl {
     /// The command tag.
     pub tag: &'static str,
@@ -28,6 +28,24 @@ pub struct Ddl {
     pub rebuilds: Vec<(UserId, String)>,
     /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
     pub likes: Vec<(TableId, LikeOptions)>,
+}
+
+// A derived `clone` is inline, so each codegen unit that clones a plan would compile its own copy of
+// the code that clones every kind of request.
+impl Clone for Ddl {
+    #[inline(never)]
+    fn clone(&self) -> Ddl {
+        Ddl {
+            tag: self.tag,
+            request: self.request.clone(),
+            notices: self.notices.clone(),
+            populate: self.populate.clone(),
+            temporary: self.temporary,
+            revoke: self.revoke.clone(),
+            rebuilds: self.rebuilds.clone(),
+            likes: self.likes.clone(),
+        }
+    }
 }
 
 /// The SQL statements that populate a table from a query.
