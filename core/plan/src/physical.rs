@@ -121,9 +121,14 @@ pub struct Alternative {
 pub enum Switch {
     /// The chosen plan is ordered. It is abandoned once its reads have cost this much.
     ToUnordered { cost_max: f64 },
-    /// The alternative is ordered, and has this estimate. It is tried once the chosen plan has
-    /// found so many matches that the alternative should cost a fraction of the reads so far.
-    ToOrdered(Estimate),
+    /// The alternative is ordered. It is tried once the chosen plan has found so many matches that
+    /// the alternative should cost a fraction of the reads so far.
+    ToOrdered {
+        estimate: Estimate,
+        /// The cost limit of a trial before the chosen plan starts. There is one if a condition has
+        /// a value that the planner cannot know, and a common value would end the trial early.
+        trial_cost_max: Option<f64>,
+    },
 }
 
 /// A table scan that outputs the table columns listed in `columns`.

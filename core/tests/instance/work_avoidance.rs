@@ -119,6 +119,32 @@ fn sort_that_finds_many_rows_tries_an_ordered_scan() {
 }
 
 #[test]
+fn ordered_scan_is_tried_first_if_an_unknown_value_may_be_common() {
+    let setup = "create table users (id int primary key, tenant int);
+        create table orders (id int primary key, buyer int);
+        create index on users (tenant); create index on orders (buyer);
+        insert into users select g, case when g % 2 = 0 then 0 else g % 80 end
+        from generate_series(1, 12000) g;
+        insert into orders select g, (g + 1) / 2 from generate_series(1, 24000) g";
+    let mut session = analyzed(1, setup);
+    let newest = |user: u32| {
+        format!(
+            "select o.id from orders o join users u on u.id = o.buyer
+            where u.tenant = (select tenant from users where id = {user})
+            order by o.id desc limit 20"
+        )
+    };
+    let ids = |step: usize, last_user: u32| {
+        let users = (1..=last_user).rev().step_by(step).take(10);
+        users.map(|user| format!("{} {}", 2 * user, 2 * user - 1)).collect::<Vec<_>>().join(" ")
+    };
+    session.expect(&format!("explain analyze {}", newest(2)), "Switched To: ordered scan");
+    check(&mut session, &newest(2), &ids(2, 12_000), 300);
+    // The trial fails for a small tenant, whose 150 users have 300 orders.
+    check(&mut session, &newest(1), &ids(80, 11_921), 900);
+}
+
+#[test]
 fn value_that_the_sample_lacks_is_not_preferred_to_a_selective_key() {
     let setup = "create table tasks (id int primary key, owner int, status text);
         create index on tasks (status); create index on tasks (owner);

@@ -9,6 +9,8 @@
 //!                         Finish ◄────────────────┘ has read too much
 //! ```
 //!
+//! A trial is an attempt that precedes `Watch`, and continues there if it fails.
+//!
 //! An attempt holds back its rows until it has all of them, so the result comes from one plan. The
 //! unordered plan is never abandoned: after a failed attempt, it continues where it has stopped.
 
@@ -63,12 +65,14 @@ struct Attempt<'p> {
     meter: ReadMeter,
     batches: VecDeque<Vec<Row>>,
     reserved_bytes: usize,
+    /// The stage that follows if the plan exceeds its meter.
+    on_failure: Stage<'p>,
 }
 
 impl Attempt<'_> {
     /// Reads all rows into `batches`. Returns false if the plan has exceeded its meter instead.
     fn run(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
-        let Attempt { sort, meter, batches, reserved_bytes } = self;
+        let Attempt { sort, meter, batches, reserved_bytes, .. } = self;
         let read_all = || -> Poll<SqlResult<()>> {
             while let Some(rows) = ready!(sort.next(context))? {
                 rows.iter().try_for_each(|row| context.memory.reserve_row(row))?;
@@ -103,13 +107,14 @@ impl<'p> AdaptiveSortExec<'p> {
     }
 
     /// Opens the ordered plan `input`, which may read rows up to the cost `cost_max`.
-    fn attempt(&self, input: &'p Physical, cost_max: f64) -> Stage<'p> {
+    fn attempt(&self, input: &'p Physical, cost_max: f64, on_failure: Stage<'p>) -> Stage<'p> {
         let is_cut_short = basalt_runtime::buggify!("exec: an ordered plan is abandoned early");
         Stage::Attempt(Box::new(Attempt {
             sort: self.sort(input),
             meter: ReadMeter::new(if is_cut_short { 0.0 } else { cost_max }),
             batches: VecDeque::new(),
             reserved_bytes: 0,
+            on_failure,
         }))
     }
 
@@ -123,9 +128,16 @@ impl<'p> AdaptiveSortExec<'p> {
                 || !reader.spans_replica_sets());
         let stage = match self.alternative.switch {
             _ if !may_switch => Stage::Finish,
-            Switch::ToUnordered { cost_max } => return Ok(self.attempt(self.chosen, cost_max)),
-            Switch::ToOrdered(ordered) => {
-                Stage::Watch { ordered, wanted: wanted as f64, meter: ReadMeter::new(f64::MAX) }
+            Switch::ToUnordered { cost_max } => {
+                return Ok(self.attempt(self.chosen, cost_max, Stage::Finish));
+            }
+            Switch::ToOrdered { estimate: ordered, trial_cost_max } => {
+                let meter = ReadMeter::new(f64::MAX);
+                let watch = Stage::Watch { ordered, wanted: wanted as f64, meter };
+                match trial_cost_max {
+                    Some(cost_max) => self.attempt(&self.alternative.plan, cost_max, watch),
+                    None => watch,
+                }
             }
         };
         self.fallback = Some(self.sort(self.chosen));
@@ -150,14 +162,14 @@ impl Operator for AdaptiveSortExec<'_> {
                             || basalt_runtime::buggify!("exec: an ordered plan is tried early")
                     };
                     match ready!(found)?.map(is_due) {
-                        Some(true) => self.attempt(&alternative.plan, cost_max),
+                        Some(true) => self.attempt(&alternative.plan, cost_max, Stage::Finish),
                         Some(false) => continue,
                         None => Stage::Finish,
                     }
                 }
                 (Stage::Attempt(attempt), _) => match ready!(attempt.run(context))? {
                     true => Stage::Emit(std::mem::take(&mut attempt.batches)),
-                    false => Stage::Finish,
+                    false => std::mem::replace(&mut attempt.on_failure, Stage::Finish),
                 },
                 (Stage::Emit(batches), _) => return Poll::Ready(Ok(batches.pop_front())),
                 (Stage::Finish, Some(sort)) => return sort.next(context),

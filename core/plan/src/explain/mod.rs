@@ -296,7 +296,7 @@ impl<'p> Node<'p> {
             let examined: u64 = nodes.iter().map(|node| actual.stats(node).examined).sum();
             let name = match switch {
                 Switch::ToUnordered { .. } => "sort of all matches",
-                Switch::ToOrdered(_) => "ordered scan",
+                Switch::ToOrdered { .. } => "ordered scan",
             };
             if nodes.iter().any(|node| actual.stats(node).loops > 0) {
                 self.notes.push(("Switched To", format!("{name}, which examined {examined} rows")));

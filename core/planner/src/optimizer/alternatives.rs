@@ -23,6 +23,8 @@ const SWITCH_COST_MIN: f64 = 1_000.0;
 /// The fraction of its rows for which an ordered alternative is planned. It is tried only if there
 /// are far more rows than expected.
 const FEW_ROWS: f64 = 1e-6;
+/// The largest cost of a trial of the ordered plan, as a fraction of the cost of the unordered one.
+const TRIAL_SHARE: f64 = 0.25;
 
 /// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.
 pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Goal) -> Planned {
@@ -36,7 +38,7 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
     let switch = match planned.is_ordered {
         true if may_reject_rows(input) => plan_unordered(search, &mut alternative, planned, goal),
         true => None,
-        false => plan_ordered(search, &mut alternative, goal),
+        false => plan_ordered(search, &mut alternative, planned, goal),
     };
     if let Some(switch) = switch {
         let chosen = Box::new(std::mem::replace(input, Logical::one_row()));
@@ -63,13 +65,25 @@ fn plan_unordered(
 }
 
 /// Plans `plan` for its first rows in the order of `goal`. Returns `None` if no key has that order.
-fn plan_ordered(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Option<Switch> {
+fn plan_ordered(
+    search: &Search<'_>,
+    plan: &mut Logical,
+    unordered: Planned,
+    goal: &Goal,
+) -> Option<Switch> {
+    let skew = search.estimator.skew(plan);
+    let common_value_fraction = goal.fraction / skew;
     let mut goal = goal.clone();
     goal.fraction = FEW_ROWS;
     let Planned { estimate, is_ordered } = search.plan(plan, &goal);
     let pays = estimate.total > SWITCH_COST_MIN
         || basalt_runtime::buggify!("optimizer: a cheap ordered plan is an alternative");
-    (is_ordered && pays).then_some(Switch::ToOrdered(estimate))
+    // The trial gets twice its expected cost, because the matches are not spread evenly.
+    let trial_cost = 2.0 * estimate.cost_of(common_value_fraction);
+    let has_trial = skew > 1.0 && trial_cost <= TRIAL_SHARE * unordered.estimate.total
+        || basalt_runtime::buggify!("optimizer: an ordered alternative has a trial");
+    let trial_cost_max = has_trial.then_some(trial_cost);
+    (is_ordered && pays).then_some(Switch::ToOrdered { estimate, trial_cost_max })
 }
 
 /// Returns whether `plan` can be abandoned at any read, and leaves no trace if it is.

@@ -381,6 +381,32 @@ impl<'a> Estimator<'a> {
             * profile.dependence(table, &conditions, selectivity, &|_| true)
     }
 
+    /// Returns the factor by which the rows of `plan` exceed their estimate if each value that is
+    /// unknown until execution, such as the result of a subquery, is the most common of its column.
+    pub fn skew(&self, plan: &Logical) -> f64 {
+        match plan {
+            Logical::Scan(Scan { relation: Relation::Table(table), conditions, .. }) => {
+                let profile = self.table_profile(table);
+                let of_condition = |condition: &Expr| {
+                    let (at, Restriction::Compare(CompareOp::Eq, value)) =
+                        Restriction::of(condition)?
+                    else {
+                        return None;
+                    };
+                    let is_known = self.depends_on_statement_params(value)
+                        || self.catalog.known_values().value_of(value).is_some();
+                    let column = profile.column(table, at);
+                    let (_, most) = column.statistics.as_ref()?.common.first()?;
+                    (!is_known).then_some(most * column.distinct)
+                };
+                conditions.iter().filter_map(of_condition).fold(1.0, f64::max)
+            }
+            Logical::Filter { input, .. } | Logical::Project { input, .. } => self.skew(input),
+            Logical::Join(join) => self.skew(&join.left).max(self.skew(&join.right)),
+            _ => 1.0,
+        }
+    }
+
     fn join_rows(&self, join: &Join) -> f64 {
         let width = join.left.width();
         let column = |at: usize| match at.checked_sub(width) {
