@@ -71,6 +71,15 @@ impl Value {
         }
     }
 
+    /// Like [`Value::to_datum`], without a copy.
+    #[inline]
+    pub fn into_datum(self) -> Datum {
+        match self {
+            Value::Plain(_, datum) => datum,
+            Value::Row(ty, fields, _) => Datum::Record(Record::new(ty, fields)),
+        }
+    }
+
     /// Returns the value as a [`Value::Row`], if it is a row that is not NULL.
     #[inline(always)]
     pub fn expanded(self) -> SqlResult<Value> {

@@ -429,22 +429,28 @@ impl Array {
     ///
     /// Errors: as [`Array::with_element`]. The array then keeps its value.
     pub fn set_element(&mut self, subscripts: &[i32], element: Datum) -> SqlResult<()> {
-        let old = self.lengths();
-        let (lengths, at) = match (self.offset_of(subscripts), subscripts, old.lower_bounds()) {
-            (Some(at), ..) => (old, at),
-            (None, &[subscript], &[first]) if subscript > first => {
-                let at = subscript.abs_diff(first) as usize;
-                (ArrayDims::new(&[at + 1])?.starting_at(&[first])?, at)
-            }
-            _ => {
-                let changed = self.with_element(subscripts, element)?;
-                check_bytes(changed.data_bytes())?;
-                *self = changed;
-                return Ok(());
+        let first = match &self.0 {
+            ArrayRepr::List(elements) => (!elements.is_empty()).then_some(1),
+            ArrayRepr::Shaped(shaped) => {
+                (shaped.lengths.count == 1).then_some(shaped.lengths.lower_bounds[0])
             }
         };
+        let at = match (subscripts, first) {
+            // The bound after the last subscript must fit in 32 bits.
+            (&[subscript], Some(first)) if (first..i32::MAX).contains(&subscript) => {
+                Some(subscript.abs_diff(first) as usize)
+            }
+            _ => self.offset_of(subscripts),
+        };
+        let Some(at) = at else {
+            let changed = self.with_element(subscripts, element)?;
+            check_bytes(changed.data_bytes())?;
+            *self = changed;
+            return Ok(());
+        };
+        check_element_count(at + 1)?;
         if let ArrayRepr::List(elements) = &self.0 {
-            self.0 = ArrayRepr::Shaped(ShapedArray::new(old, elements.to_vec()));
+            self.0 = ArrayRepr::Shaped(ShapedArray::new(self.lengths(), elements.to_vec()));
         }
         let ArrayRepr::Shaped(shaped) = &mut self.0 else { unreachable!("the list was converted") };
         let added = (at + 1).saturating_sub(shaped.elements.len());
@@ -456,10 +462,15 @@ impl Array {
             shaped.data_bytes + added + element.nested_bytes() - replaced.nested_bytes();
         check_bytes(data_bytes)?;
         let shaped = Arc::make_mut(shaped);
-        shaped.elements.extend(std::iter::repeat_n(Datum::Null, added));
-        shaped.elements[at] = element;
-        (shaped.lengths, shaped.memory_bytes, shaped.data_bytes) =
-            (lengths, memory_bytes, data_bytes);
+        if added == 0 {
+            shaped.elements[at] = element;
+        } else {
+            // Only an array of one dimension grows.
+            shaped.elements.extend((1..added).map(|_| Datum::Null));
+            shaped.elements.push(element);
+            shaped.lengths.lengths[0] = at + 1;
+        }
+        (shaped.memory_bytes, shaped.data_bytes) = (memory_bytes, data_bytes);
         Ok(())
     }
 

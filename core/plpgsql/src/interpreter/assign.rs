@@ -80,7 +80,23 @@ impl Interpreter<'_> {
     }
 
     /// Converts `value` with an assignment cast if there is one, and otherwise through its text.
+    #[inline(always)]
     pub(super) fn cast(&mut self, value: Value, to: &Type) -> SqlResult<Value> {
+        match value {
+            Value::Plain(from, datum)
+                if from == to.ty
+                    && to.typmod < 0
+                    && to.domain.is_none()
+                    && !matches!(datum, Datum::Record(_)) =>
+            {
+                Ok(Value::Plain(to.ty, datum))
+            }
+            value => self.cast_or_check(value, to),
+        }
+    }
+
+    /// Implements [`Interpreter::cast`] for a value that needs a conversion or a check.
+    fn cast_or_check(&mut self, value: Value, to: &Type) -> SqlResult<Value> {
         let datum = match (value, to.ty) {
             (value, SqlType::Unknown) => return value.expanded(),
             (value, ty) if value.is_null() && to.domain.is_none() => return Ok(Value::null(ty)),
@@ -146,7 +162,7 @@ impl Interpreter<'_> {
             let value = given.next().map(|(of, datum)| Value::Plain(of.ty, datum));
             let value = value.unwrap_or(Value::null(field.ty));
             let ty = self.field_type(to, at)?;
-            converted.push(self.cast(value, &ty)?.to_datum());
+            converted.push(self.cast(value, &ty)?.into_datum());
         }
         Ok(Value::row(to, converted))
     }
@@ -206,7 +222,7 @@ impl Interpreter<'_> {
             // The common case of `NEW.column := …` does not copy the row.
             if let (Value::Row(..), [_]) = (current, path.as_slice()) {
                 let ty = self.field_type(row, at)?;
-                let datum = self.cast(value, &ty)?.to_datum();
+                let datum = self.cast(value, &ty)?.into_datum();
                 if let Value::Row(_, fields, _) = &mut self.values[*slot] {
                     fields[at] = datum.clone();
                 }
@@ -235,11 +251,17 @@ impl Interpreter<'_> {
         subscripts: &[Subscript],
         value: Value,
     ) -> SqlResult<()> {
-        let mut indexes = Vec::with_capacity(subscripts.len());
-        for subscript in subscripts {
-            indexes.extend(self.subscript(subscript.upper.as_ref())?);
-        }
-        let element = self.cast(value, ty)?.to_datum();
+        // Most arrays have one dimension, whose subscript needs no allocation.
+        let (one, several): (Option<i32>, Vec<i32>);
+        let indexes = if let [subscript] = subscripts {
+            one = self.subscript(subscript.upper.as_ref())?;
+            one.as_slice()
+        } else {
+            let evaluated = subscripts.iter().map(|each| self.subscript(each.upper.as_ref()));
+            several = evaluated.filter_map(Result::transpose).collect::<SqlResult<_>>()?;
+            &several
+        };
+        let element = self.cast(value, ty)?.into_datum();
         let Value::Plain(_, datum) = &mut self.values[slot] else {
             unreachable!("an expression cannot change a variable")
         };
@@ -247,8 +269,9 @@ impl Interpreter<'_> {
             account.release_unshared(datum);
         }
         let Datum::Array(array) = datum else { unreachable!("the variable has an array") };
-        let assigned = array.set_element(&indexes, element);
-        self.charge_memory(&self.values[slot].to_datum()).and(assigned)
+        let assigned = array.set_element(indexes, element);
+        let Value::Plain(_, datum) = &self.values[slot] else { unreachable!("checked above") };
+        self.charge_memory(datum).and(assigned)
     }
 
     /// Evaluates a subscript or a bound of a slice in an assignment, unless it is omitted.

@@ -352,7 +352,7 @@ impl Interpreter<'_> {
     /// Evaluates an expression and casts it to `ty`.
     pub(super) fn evaluate_as(&mut self, sql: &Sql, ty: SqlType) -> SqlResult<Datum> {
         let value = self.evaluate(sql)?;
-        Ok(self.cast(value, &ty.into())?.to_datum())
+        Ok(self.cast(value, &ty.into())?.into_datum())
     }
 
     pub(super) fn holds(&mut self, condition: &Sql) -> SqlResult<bool> {
@@ -361,6 +361,13 @@ impl Interpreter<'_> {
 
     /// Evaluates an expression as an `integer`. Returns `None` for NULL.
     pub(super) fn integer(&mut self, sql: &Sql) -> SqlResult<Option<i32>> {
+        // A subscript is usually the variable of a loop.
+        if let (true, [Reference { slot, field: None, .. }]) =
+            (sql.is_reference, &sql.references[..])
+            && let Value::Plain(SqlType::Int4, Datum::Int4(value)) = self.values[*slot]
+        {
+            return Ok(Some(value));
+        }
         Ok(if let Datum::Int4(value) = self.evaluate_as(sql, SqlType::Int4)? {
             Some(value)
         } else {
