@@ -28,15 +28,24 @@ const WORDS: &[&[u8]] = &[
     &[0x1c, 0x0c, 0, 0],
 ];
 
-/// Returns a random valid value that starts with `prefix`, or `None` if the search fails.
-fn grow(codec: &Codec, prefix: &[u8], rng: &mut Rng) -> Option<Bytes> {
+/// A valid input of a decoder.
+struct Sample {
+    /// The input, which is in the current format and can therefore hold every variant.
+    input: Vec<u8>,
+    /// The decoded value as the encoder writes it, in the oldest format that can represent it.
+    encoded: Bytes,
+}
+
+/// Returns a random sample whose input starts with `prefix`, or `None` if the search fails.
+fn grow(codec: &Codec, prefix: &[u8], rng: &mut Rng) -> Option<Sample> {
     let (mut bytes, mut starts, mut failures) = (prefix.to_vec(), Vec::new(), 0);
     let zero_percent = rng.range(30, 90);
     for _ in 0..STEPS_MAX {
         match (codec.round_trip)(Bytes::copy_from_slice(&bytes)) {
             // A decoder may accept redundant encodings, such as a map with a repeated key.
-            Ok(value) => {
-                return ((codec.round_trip)(value.clone()) == Ok(value.clone())).then_some(value);
+            Ok(encoded) => {
+                let is_stable = (codec.round_trip)(encoded.clone()) == Ok(encoded.clone());
+                return is_stable.then_some(Sample { input: bytes, encoded });
             }
             Err(CodecError::Truncated { .. }) => failures = 0,
             Err(_) => {
@@ -67,9 +76,9 @@ pub(super) fn write_golden_files() {
         let mut prefixes = VecDeque::from(vec![root; 8]);
         while let Some(prefix) = prefixes.pop_front() {
             let grown = (0..SAMPLES_PER_TAG).filter_map(|_| grow(codec, &prefix, &mut rng));
-            let grown: Vec<Bytes> = grown.collect();
-            for before in grown.iter().flat_map(|sample| (0..sample.len()).map(|at| &sample[..at]))
-            {
+            let grown: Vec<Sample> = grown.collect();
+            let inputs = grown.iter().map(|sample| &sample.input);
+            for before in inputs.flat_map(|input| (0..input.len()).map(|at| &input[..at])) {
                 if codec.rejecter(before, UNUSED_TAG).is_some_and(|decoder| found.insert(decoder)) {
                     let accepted = codec.tags_after(before);
                     tags += &format!("{} {} {}\n", codec.name, hex(before), hex(&accepted));
@@ -77,7 +86,8 @@ pub(super) fn write_golden_files() {
                 }
             }
             let wanted = prefix.len() + PREFERRED_BYTES_MAX;
-            match grown.iter().min_by_key(|sample| sample.len().abs_diff(wanted)) {
+            let encoded = grown.iter().map(|sample| &sample.encoded);
+            match encoded.min_by_key(|sample| sample.len().abs_diff(wanted)) {
                 Some(sample) => drop(samples.insert(format!("{} {}\n", codec.name, hex(sample)))),
                 None => eprintln!("no sample of {} starts with {}", codec.name, hex(&prefix)),
             }
