@@ -1,5 +1,6 @@
 """Command-line options and the `needs` marker."""
 
+import pathlib
 import shutil
 
 import pytest
@@ -36,6 +37,12 @@ def pytest_addoption(parser):
         "--suite-filter",
         metavar="PATTERN",
         help="run only the matching tests of an ORM suite, without comparing with counts.json",
+    )
+    add(
+        "--upgrade-from",
+        type=pathlib.Path,
+        metavar="EXECUTABLE",
+        help="the previous release for test_upgrade.py, instead of an upgrade to the trial format",
     )
     add("--memory-mib", type=int, default=256, help="server memory limit in the memory tests")
     add("--soak-seconds", type=int, default=30, help="duration of the faults in test_combined.py")

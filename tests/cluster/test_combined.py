@@ -67,32 +67,49 @@ def cluster_of(tiers, factor, share):
     return cluster
 
 
-def create_schema(cluster):
-    make_superuser(cluster)
+def deploy_billing(cluster, tier):
+    """Enables the plugin that `Charges` calls in `tier`, and creates its accounts."""
     plugin = "\n".join(deployment("billing", "0.1.0", "charging"))
     cluster.live().admin(f"""
-        {ACCOUNT}; {DEPOSITS}; {RECEIPT} USING vinyl DISTRIBUTED BY (id) IN TIER cold;
-        CREATE PUBLICATION bank FOR TABLE account, receipt;
-        {plugin.replace("TIER default", "TIER compute")}
+        {plugin.replace("TIER default", f"TIER {tier}")}
         INSERT INTO billing.tariff VALUES (1, 2);
         INSERT INTO billing.account SELECT n, 1, 1e9 FROM generate_series(1, 20) n;""")
+
+
+def subscribe(postgres, cluster):
+    """Returns a connection to `postgres` once it follows the accounts and receipts of `cluster`."""
+    cluster.live().admin("CREATE PUBLICATION bank FOR TABLE account, receipt;")
+    subscriber, source = connect(postgres), connection_string(cluster)
+    subscriber.execute(f"{ACCOUNT}; {RECEIPT}")
+    subscriber.execute(f"CREATE SUBSCRIPTION bank CONNECTION '{source}' PUBLICATION bank")
+    wait_copied(subscriber)
+    return subscriber
+
+
+def create_schema(cluster):
+    make_superuser(cluster)
+    cluster.live().admin(
+        f"{ACCOUNT}; {DEPOSITS}; {RECEIPT} USING vinyl DISTRIBUTED BY (id) IN TIER cold;"
+    )
+    deploy_billing(cluster, "compute")
 
 
 class Charges:
     """Calls of the plugin, which are idempotent, so that each is repeated until it succeeds."""
 
     def __init__(self):
-        self.settled = 0
+        self.confirmed = []
 
     def charge(self, db):
-        key = (self.settled % 20 + 1, self.settled)
+        request = len(self.confirmed)
+        key = (request % 20 + 1, request)
         assert db.execute("CALL billing.reserve(%s, %s, 3, NULL)", key).fetchone() == (CHARGE,)
         db.execute("CALL billing.settle(%s, %s)", key)
-        self.settled += 1
+        self.confirmed.append(request)
 
     def audit(self, db):
         spent = value(db, "SELECT sum(spent) FROM billing.account")
-        assert spent in (CHARGE * self.settled, CHARGE * (self.settled + 1))
+        assert spent - CHARGE * len(self.confirmed) in (0, CHARGE)
 
 
 @contextlib.contextmanager
@@ -118,8 +135,8 @@ def wait_recovered(cluster, bank, charges):
         node.wait_ready(60)
     cluster.wait_online(len(cluster.nodes))
     wait_until_redundant(cluster, 60)
-    transfers, settled = len(bank.confirmed), charges.settled
-    wait_for(lambda: len(bank.confirmed) > transfers + 10 and charges.settled > settled)
+    transfers, settled = len(bank.confirmed), len(charges.confirmed)
+    wait_for(lambda: len(bank.confirmed) > transfers + 10 and len(charges.confirmed) > settled)
 
 
 def restart_site(cluster, site, is_upgraded):
@@ -189,11 +206,7 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
         servers = types.SimpleNamespace(nodes=cluster.nodes[:-1], live=cluster.live)
         wait_for(lambda: cluster.live().value("SELECT count(*) FROM _pico_bucket"), "2")
         create_schema(cluster)
-        subscriber = connect(postgres)
-        subscriber.execute(f"{ACCOUNT}; {RECEIPT}")
-        source = connection_string(servers)
-        subscriber.execute(f"CREATE SUBSCRIPTION bank CONNECTION '{source}' PUBLICATION bank")
-        wait_copied(subscriber)
+        subscriber = subscribe(postgres, servers)
         jobs = [bank.transfer, bank.transfer, check_total, charges.charge]
         with continuous_backup(servers, backup):
             with paced_clients(servers, *jobs, lambda _: check_total(subscriber)):

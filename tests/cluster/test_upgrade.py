@@ -1,32 +1,46 @@
 """A rolling upgrade of two replica sets of three, with a rollback, under load and crashes.
 
-List appends, transfers and schema changes run at the same time. Each step restarts one data center
-with another release, or finalizes the upgrade, and is followed by the kill of a leader. Unlike the
-timed schedule of `basalt-jepsen test --nemesis upgrade`, the test proceeds only when buckets have
-moved and every workload has committed, so that no step can pass without load.
+List appends, schema changes, transfers with receipts in a cold table, and the charges of a plugin
+that reads a global table run at the same time, and a PostgreSQL subscriber follows the transfers.
+Each step restarts one data center with another release, or finalizes the upgrade, and is followed
+by the kill of a leader. Unlike the timed schedule of `basalt-jepsen test --nemesis upgrade`, the
+test proceeds only when buckets have moved and every workload has committed, so that no step can
+pass without load.
 
-The new release is the trial format, so $BASALT must be the server that `cargo test` builds, with
-`basalt-jepsen` in the same directory. `pytest -s` prints the progress.
+With `--upgrade-from`, the test upgrades that executable to $BASALT. Otherwise it upgrades $BASALT,
+which must then be the server that `cargo test` builds, to the trial format. `basalt-jepsen` must be
+in the directory of $BASALT. `pytest -s` prints the progress.
 """
 
 import contextlib
+import dataclasses
 import itertools
 import json
+import pathlib
 import random
 import time
 
 import psycopg
 import pytest
 
-from tests.cluster.test_combined import ACCOUNT, RECEIPT, paced_clients
+from tests.cluster.test_combined import ACCOUNT, RECEIPT, Charges, deploy_billing, paced_clients, subscribe
 from tests.cluster.test_logical_replication import DEPOSITS
 from tests.cluster.test_transfers import Bank, check_total, leaders, lock_all
 from tests.harness.cluster import TRIAL_FORMAT, Cluster
 from tests.harness.paths import server_binary
+from tests.harness.plugins import install_billing
+from tests.harness.postgres import Postgres
 from tests.harness.process import run
-from tests.harness.replication import connect, make_superuser, value, wait_for
+from tests.harness.replication import (
+    POSTGRES_SETTINGS,
+    connect,
+    make_superuser,
+    value,
+    wait_equal,
+    wait_for,
+)
 
-pytestmark = pytest.mark.optional
+pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb", "pg_ctl")]
 
 # The data centers that run the new release after each step.
 STEPS = [["dc1"], ["dc1", "dc2"], ["dc2"], [], ["dc3"], ["dc2", "dc3"], ["dc1", "dc2", "dc3"]]
@@ -35,6 +49,24 @@ APPEND = """INSERT INTO list VALUES (%s, ARRAY[%s::int])
     ON CONFLICT (id) DO UPDATE SET elements = list.elements || excluded.elements"""
 MOVED = """SELECT coalesce(sum(bucket_id_end - bucket_id_start + 1), 0) FROM _pico_bucket
     WHERE current_replicaset_name = 'default_2'"""
+
+
+@dataclasses.dataclass
+class Release:
+    name: str
+    binary: pathlib.Path
+    environment: dict
+
+    def install(self, node):
+        node.binary, node.environment, node.release = self.binary, self.environment, self
+
+
+@pytest.fixture
+def releases(pytestconfig):
+    """Returns the old and the new release."""
+    if previous := pytestconfig.getoption("upgrade_from"):
+        return Release("old", previous.absolute(), {}), Release("new", server_binary(), {})
+    return Release("old", server_binary(), {}), Release("new", server_binary(), TRIAL_FORMAT)
 
 
 class Lists:
@@ -155,17 +187,17 @@ def step(name, cluster, workloads):
     commits = ", ".join(f"{type(each).__name__} {len(each.confirmed)}" for each in workloads)
     print(
         f"{name}: {time.monotonic() - started:.0f} s, killed leader {victim.number} "
-        f"({'new' if victim.environment else 'old'}), "
+        f"({victim.release.name}), "
         f"{moved_buckets(cluster)} buckets moved, commits: {commits}"
     )
 
 
-def switch_releases(cluster, upgraded):
+def switch_releases(cluster, releases, upgraded):
     """Restarts nodes so that exactly the data centers in `upgraded` run the new release."""
-    nodes = [node for node in cluster.nodes if bool(node.environment) != (node.domain in upgraded)]
+    nodes = [node for node in cluster.nodes if node.release != releases[node.domain in upgraded]]
     for node in nodes:
         random.choice([node.stop, node.kill])()
-        node.environment = TRIAL_FORMAT if node.domain in upgraded else {}
+        releases[node.domain in upgraded].install(node)
     start(cluster, nodes)
     if not upgraded:
         assert "no upgrade is pending" in cluster.command("upgrade", "finalize")
@@ -174,23 +206,30 @@ def switch_releases(cluster, upgraded):
             cluster.command("upgrade", "finalize")
 
 
-def test_upgrade_with_a_rollback_loses_nothing(tmp_path):
+def test_upgrade_with_a_rollback_loses_nothing(releases, tmp_path):
+    install_billing(tmp_path / "share")
     cluster = Cluster(6, 3, data_centers=3)
+    for node in cluster.nodes:
+        releases[0].install(node)
+        node.flags = ["--share-dir", str(tmp_path / "share")]
     cluster.nodes, second_set = cluster.nodes[:3], cluster.nodes[3:]
-    workloads = lists, bank, schema = Lists(), Bank(), SchemaChanges()
-    with cluster:
+    workloads = lists, bank, charges, schema = Lists(), Bank(), Charges(), SchemaChanges()
+    with cluster, Postgres(settings=POSTGRES_SETTINGS) as postgres:
         make_superuser(cluster)
         cluster.live().admin(f"""
-            {ACCOUNT}; {DEPOSITS}; {RECEIPT}; {LIST}; CREATE TABLE round_0 (id int);
+            {ACCOUNT}; {DEPOSITS}; {RECEIPT} USING vinyl; {LIST}; CREATE TABLE round_0 (id int);
             ALTER SYSTEM SET governor_move_buckets = false;
             ALTER SYSTEM SET governor_buckets_at_once = 2;""")
+        deploy_billing(cluster, "default")
         cluster.nodes += second_set
         start(cluster, second_set)
-        jobs = [*[lists.transact] * 4, *[bank.transfer] * 2, check_total, schema.change]
+        subscriber = subscribe(postgres, cluster)
+        jobs = [*[lists.transact] * 4, *[bank.transfer] * 2, charges.charge, schema.change]
+        jobs += [check_total, lambda _: check_total(subscriber)]
         with paced_clients(cluster, *jobs):
             for upgraded in STEPS:
                 with step(f"new release in {upgraded}", cluster, workloads):
-                    switch_releases(cluster, upgraded)
+                    switch_releases(cluster, releases, upgraded)
             with step("finalized", cluster, workloads):
                 assert "is finalized" in cluster.command("upgrade", "finalize")
             # Recovery has to replay logs that contain both formats.
@@ -207,6 +246,7 @@ def test_upgrade_with_a_rollback_loses_nothing(tmp_path):
             with connect(node) as db:
                 for workload in workloads:
                     workload.audit(db)
+                wait_equal(db, subscriber, "account", "receipt")
         lock_all(cluster)
     history = tmp_path / "history.jsonl"
     history.write_text("\n".join(lists.history))
