@@ -36,9 +36,12 @@ PANELS = [
     ("Updating all rows", "bulk", "`UPDATE` of all rows"),
     ("Loading with COPY", "bulk", "`COPY FROM`"),
     ("Loading with pgbench -i", "bulk", "`pgbench -i`"),
+    ("Sharded: CPU per point read", "cores", "Read by key"),
+    ("Sharded: CPU per tenant's function", "cores", "A tenant's function"),
+    ("Sharded: CPU per TPC-B transaction", "cores", "TPC-B"),
 ]
 # The layout of the chart, in pixels.
-COLUMNS, MARGIN, PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE = 3, 16, 280, 86, 110, 20
+COLUMNS, MARGIN, PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE = 3, 16, 290, 104, 106, 20
 STYLE = """text { font: 13px sans-serif; fill: #24292f } .title { font-weight: bold }
 rect { fill: #b6bec8 } .basalt { fill: #c2410c } .page { fill: #fff }"""
 
@@ -69,32 +72,41 @@ def text(x, y, content, kind="label"):
     return f'<text x="{x:.0f}" y="{y}" class="{kind}">{html.escape(content)}</text>'
 
 
-def panel(x, y, title, row):
+def bars(section, row):
+    """Returns the unit of a panel, and the length of each of its bars by label."""
+    if section != "cores":
+        return row["unit"], figures(row)
+    one, ratio = row["values"]["One instance, µs"], row["values"]["Four, ratio"]
+    postgres = row["values"]["PostgreSQL, µs"]
+    return "µs", {"Basalt, 1 core": one, "Basalt, 4 cores": one * ratio, "PostgreSQL": postgres}
+
+
+def panel(x, y, title, unit, lengths):
     """Yields the SVG elements of one bar per system, on a linear scale that starts at zero."""
     yield text(x, y, title, "title")
-    longest = max(figures(row).values())
-    for line, (system, value) in enumerate(figures(row).items(), 1):
+    longest = max(lengths.values())
+    for line, (system, value) in enumerate(lengths.items(), 1):
         left, base = x + LABEL_WIDTH, y + line * LINE
         width = BAR_WIDTH * value / longest if value > 0 else 0
         yield text(x, base, system)
         place = f'x="{left}" y="{base - 12}" width="{width:.1f}" height="14"'
-        yield f'<rect {place} class="{system.lower()}"/>'
-        yield text(left + width + 5, base, format_cell(value, row["unit"], system))
+        yield f'<rect {place} class="{system.partition(",")[0].lower()}"/>'
+        yield text(left + width + 5, base, format_cell(value, unit, system))
 
 
 def chart(results):
     """Returns an SVG image with the panels of the sections that have been measured."""
     panels = [
-        (title, results[section]["table"]["rows"][row])
+        (title, *bars(section, results[section]["table"]["rows"][row]))
         for title, section, row in PANELS
         if section in results
     ]
     elements, y = [], MARGIN + LINE
     for first in range(0, len(panels), COLUMNS):
         band = panels[first : first + COLUMNS]
-        for column, (title, row) in enumerate(band):
-            elements += panel(MARGIN + column * PANEL_WIDTH, y, title, row)
-        y += LINE * (2 + max(len(figures(row)) for _, row in band))
+        for column, content in enumerate(band):
+            elements += panel(MARGIN + column * PANEL_WIDTH, y, *content)
+        y += LINE * (2 + max(len(lengths) for _, _, lengths in band))
     caption = "Shorter bars are better." if panels else "This release has not been measured."
     width, height = 2 * MARGIN + COLUMNS * PANEL_WIDTH, y + MARGIN
     lines = [
