@@ -118,30 +118,31 @@ fn sort_that_finds_many_rows_tries_an_ordered_scan() {
     check(&mut session, &newest_orders(4_000), "8000 7999", 10);
 }
 
+/// Half of the users belong to tenant 0, and the rest to `modulus / 2` small ones. An average tenant's
+/// newest orders are best found by an ordered scan for the first modulus, and by a sort for the second.
 #[test]
-fn ordered_scan_is_tried_first_if_an_unknown_value_may_be_common() {
-    let setup = "create table users (id int primary key, tenant int);
-        create table orders (id int primary key, buyer int);
-        create index on users (tenant); create index on orders (buyer);
-        insert into users select g, case when g % 2 = 0 then 0 else g % 80 end
-        from generate_series(1, 12000) g;
-        insert into orders select g, (g + 1) / 2 from generate_series(1, 24000) g";
-    let mut session = analyzed(1, setup);
-    let newest = |user: u32| {
-        format!(
-            "select o.id from orders o join users u on u.id = o.buyer
-            where u.tenant = (select tenant from users where id = {user})
-            order by o.id desc limit 20"
-        )
-    };
-    let ids = |step: usize, last_user: u32| {
-        let users = (1..=last_user).rev().step_by(step).take(10);
-        users.map(|user| format!("{} {}", 2 * user, 2 * user - 1)).collect::<Vec<_>>().join(" ")
-    };
-    session.expect(&format!("explain analyze {}", newest(2)), "Switched To: ordered scan");
-    check(&mut session, &newest(2), &ids(2, 12_000), 300);
-    // The trial fails for a small tenant, whose 150 users have 300 orders.
-    check(&mut session, &newest(1), &ids(80, 11_921), 900);
+fn unknown_value_that_is_common_needs_few_rows_of_an_ordered_scan() {
+    for (modulus, small_tenant_limit) in [(80, 1_700), (120, 700)] {
+        let setup = format!(
+            "create table users (id int primary key, tenant int);
+            create table orders (id int primary key, buyer int);
+            create index on users (tenant); create index on orders (buyer);
+            insert into users select g, case when g % 2 = 0 then 0 else g % {modulus} end
+            from generate_series(1, 12000) g;
+            insert into orders select g, (g + 1) / 2 from generate_series(1, 24000) g"
+        );
+        let mut session = analyzed(1, &setup);
+        for (user, step, limit) in [(2, 2, 300), (1, modulus, small_tenant_limit)] {
+            let newest = format!(
+                "select o.id from orders o join users u on u.id = o.buyer
+                where u.tenant = (select tenant from users where id = {user})
+                order by o.id desc limit 20"
+            );
+            let users = (user..12_001).step_by(step).rev().take(10);
+            let ids = users.map(|user: usize| format!("{} {}", 2 * user, 2 * user - 1));
+            check(&mut session, &newest, &ids.collect::<Vec<_>>().join(" "), limit);
+        }
+    }
 }
 
 #[test]

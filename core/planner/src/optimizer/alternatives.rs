@@ -24,7 +24,7 @@ const SWITCH_COST_MIN: f64 = 1_000.0;
 /// are far more rows than expected.
 const FEW_ROWS: f64 = 1e-6;
 /// The largest cost of a trial of the ordered plan, as a fraction of the cost of the unordered one.
-const TRIAL_SHARE: f64 = 0.25;
+const TRIAL_SHARE: f64 = 0.5;
 
 /// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.
 pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Goal) -> Planned {
@@ -33,8 +33,13 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
         && search.may_try_again(input)
         && may_run_twice(input);
     let written = is_possible.then(|| input.clone());
-    let planned = search.plan(input, goal);
+    let mut planned = search.plan(input, goal);
     let Some(mut alternative) = written else { return planned };
+    if planned.is_ordered
+        && let Some(hedged) = plan_for_common_value(search, &alternative, planned, goal)
+    {
+        (*input, planned) = hedged;
+    }
     let switch = match planned.is_ordered {
         true if may_reject_rows(input) => plan_unordered(search, &mut alternative, planned, goal),
         true => None,
@@ -46,6 +51,34 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
             Logical::Alternatives { input: chosen, alternative: Box::new(alternative), switch };
     }
     planned
+}
+
+/// Returns another plan for `written` if a condition has an unknown value of a skewed column, and the
+/// `ordered` plan has much to do before its first row. A hash join, for example, would hash all rows
+/// with the most common value.
+///
+/// The other plan either starts at once, or is unordered and can get a trial of one that does. It
+/// costs at most twice as much for an average value.
+fn plan_for_common_value(
+    search: &Search<'_>,
+    written: &Logical,
+    ordered: Planned,
+    goal: &Goal,
+) -> Option<(Logical, Planned)> {
+    let cost_of = |planned: &Planned| goal.cost(planned.estimate, planned.is_ordered);
+    let cost_max = 2.0 * cost_of(&ordered);
+    if ordered.estimate.startup * search.estimator.skew(written) <= cost_max {
+        return None;
+    }
+    let mut first_rows = goal.clone();
+    first_rows.fraction = FEW_ROWS;
+    let candidates = [&first_rows, &Goal::ALL].map(|goal| {
+        let mut plan = written.clone();
+        let Planned { estimate, is_ordered } = search.plan(&mut plan, goal);
+        (plan, Planned { estimate, is_ordered: is_ordered && !goal.order.is_empty() })
+    });
+    let affordable = candidates.into_iter().filter(|(_, planned)| cost_of(planned) <= cost_max);
+    affordable.min_by(|(_, a), (_, b)| cost_of(a).total_cmp(&cost_of(b)))
 }
 
 /// Plans `plan` for all its rows. Returns `None` if the `ordered` plan cannot cost much more.
