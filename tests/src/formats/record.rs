@@ -4,7 +4,8 @@
 //! by byte. Replacing each byte of a sample with an unused tag then reveals the enums in it, and
 //! every variant of a newly found enum gets a sample of its own.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use basalt_core::runtime::Rng;
 
@@ -12,6 +13,9 @@ use super::*;
 
 /// The number of samples that are grown for each variant. Only one is recorded.
 const SAMPLES_PER_TAG: usize = 24;
+/// The number of decoded bytes after which a variant that has a sample gets no further ones. A sample
+/// is decoded once per byte, so those that contain a whole catalog would otherwise take hours.
+const DECODED_BYTES_PER_TAG: usize = 500_000;
 /// The number of decoder calls after which a sample is given up.
 const STEPS_MAX: usize = 4_000;
 /// The length in bytes up to which a longer sample is preferred, because it has more fields.
@@ -36,11 +40,13 @@ struct Sample {
     encoded: Bytes,
 }
 
-/// Returns a random sample whose input starts with `prefix`, or `None` if the search fails.
-fn grow(codec: &Codec, prefix: &[u8], rng: &mut Rng) -> Option<Sample> {
+/// Returns a random sample whose input starts with `prefix`, or `None` if the search fails. Adds
+/// its work to `decoded_bytes`.
+fn grow(codec: &Codec, prefix: &[u8], rng: &mut Rng, decoded_bytes: &mut usize) -> Option<Sample> {
     let (mut bytes, mut starts, mut failures) = (prefix.to_vec(), Vec::new(), 0);
     let zero_percent = rng.range(30, 90);
     for _ in 0..STEPS_MAX {
+        *decoded_bytes += bytes.len();
         match (codec.round_trip)(Bytes::copy_from_slice(&bytes)) {
             // A decoder may accept redundant encodings, such as a map with a repeated key.
             Ok(encoded) => {
@@ -67,22 +73,37 @@ fn grow(codec: &Codec, prefix: &[u8], rng: &mut Rng) -> Option<Sample> {
     None
 }
 
+fn grow_samples(codec: &Codec, prefix: &[u8], rng: &mut Rng) -> Vec<Sample> {
+    let (mut samples, mut decoded_bytes) = (Vec::new(), 0);
+    for _ in 0..SAMPLES_PER_TAG {
+        samples.extend(grow(codec, prefix, rng, &mut decoded_bytes));
+        if decoded_bytes > DECODED_BYTES_PER_TAG && !samples.is_empty() {
+            break;
+        }
+    }
+    samples
+}
+
 pub(super) fn write_golden_files() {
     let (mut samples, mut tags, mut found) = (BTreeSet::new(), String::new(), BTreeSet::new());
     let mut rng = Rng::from_u64(1);
     for codec in CODECS {
         let is_framed = codec.name != "expression";
         let root = Vec::from_iter(is_framed.then_some(FormatVersion::CURRENT.0));
-        let mut prefixes = VecDeque::from(vec![root; 8]);
-        while let Some(prefix) = prefixes.pop_front() {
-            let grown = (0..SAMPLES_PER_TAG).filter_map(|_| grow(codec, &prefix, &mut rng));
-            let grown: Vec<Sample> = grown.collect();
+        // Short prefixes come first, so that an enum is explored where its samples are small.
+        let mut prefixes = BinaryHeap::from(vec![Reverse((root.len(), root)); 8]);
+        while let Some(Reverse((_, prefix))) = prefixes.pop() {
+            let grown = grow_samples(codec, &prefix, &mut rng);
+            // The enums within the prefix were found in the sample that it came from.
             let inputs = grown.iter().map(|sample| &sample.input);
-            for before in inputs.flat_map(|input| (0..input.len()).map(|at| &input[..at])) {
+            for before in
+                inputs.flat_map(|input| (prefix.len()..input.len()).map(|at| &input[..at]))
+            {
                 if codec.rejecter(before, UNUSED_TAG).is_some_and(|decoder| found.insert(decoder)) {
                     let accepted = codec.tags_after(before);
                     tags += &format!("{} {} {}\n", codec.name, hex(before), hex(&accepted));
-                    prefixes.extend(accepted.iter().map(|tag| [before, &[*tag]].concat()));
+                    let variants = accepted.iter().map(|tag| [before, &[*tag]].concat());
+                    prefixes.extend(variants.map(|variant| Reverse((variant.len(), variant))));
                 }
             }
             let wanted = prefix.len() + PREFERRED_BYTES_MAX;
