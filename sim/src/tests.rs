@@ -112,6 +112,7 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers], 5),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays], 0),
     ("transaction IDs: an abandoned ID cannot commit", &[Outbox, Replicated, Buggify], 8),
+    ("schema: a transaction stores an index expression in place", &[Feed], 0),
 ];
 
 #[test]

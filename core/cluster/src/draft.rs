@@ -109,6 +109,7 @@ impl RingState {
             catalog: &self.catalog,
             tiers: &self.tiers,
             uses_homes: self.uses_homes(),
+            format: self.format(),
             requester,
             version,
             next_oid: first_oid,

@@ -94,11 +94,15 @@ impl TableLocks {
 
     /// Returns the tables whose rows `transaction` may replace, according to its locks.
     pub fn replaceable_by(&self, transaction: TransactionId) -> impl Iterator<Item = TableId> {
-        let may_replace = move |lock: &TableLock| {
+        self.locks.keys().copied().filter(move |table| self.may_replace(transaction, *table))
+    }
+
+    /// Returns whether `transaction` has a lock on `table` that keeps all others from writing and
+    /// locking its rows, as a rewrite does.
+    pub fn may_replace(&self, transaction: TransactionId, table: TableId) -> bool {
+        self.locks.get(&table).into_iter().flatten().any(|lock| {
             lock.request.transaction == transaction && lock.request.mode >= TableLockMode::Redefine
-        };
-        let locked = self.locks.iter().filter(move |(_, locks)| locks.iter().any(may_replace));
-        locked.map(|(table, _)| *table)
+        })
     }
 
     /// Returns the other transactions whose locks conflict with `request`, granted or not.

@@ -18,6 +18,8 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
+use crate::feed::{HIDDEN_RANK, hidden_order};
+
 /// The number of low bits of a buffered write's timestamp that hold its batch number within the
 /// statement. The high bits hold the statement number.
 const BATCH_BITS: u32 = 20;
@@ -75,6 +77,8 @@ pub struct WriteBuffer {
 struct StatementOrders {
     statement: u64,
     ranked: BTreeMap<(TableId, BucketId, Key), RowOrder>,
+    /// Whether all writes have [`HIDDEN_RANK`], which then takes no memory per row.
+    is_hidden: bool,
     /// The tables whose order is [unknown](RowOrder::Unknown) in this or an earlier statement.
     unordered: Vec<TableId>,
     /// The approximate memory use of this and all earlier statements.
@@ -275,6 +279,10 @@ impl WriteBuffer {
                 last.unordered.push(write.table);
                 continue;
             };
+            if ranked.last == HIDDEN_RANK {
+                last.is_hidden = true;
+                continue;
+            }
             // The rows share an allocation with the rest of their statement or request.
             for row in ranked.earlier.iter_mut().flat_map(|(_, row)| row) {
                 *row = Bytes::copy_from_slice(row);
@@ -288,8 +296,12 @@ impl WriteBuffer {
     /// Returns the order of the write by `statement` to the row of `write`.
     pub fn order_of(&self, statement: u64, write: &RowWrite) -> RowOrder {
         let found = self.orders.binary_search_by_key(&statement, |orders| orders.statement).ok();
-        let key = || (write.table, write.bucket, Key::new(&write.key));
-        found.and_then(|at| self.orders[at].ranked.get(&key())).cloned().unwrap_or_default()
+        let Some(orders) = found.map(|at| &self.orders[at]) else { return RowOrder::Independent };
+        if orders.is_hidden {
+            return hidden_order();
+        }
+        let key = (write.table, write.bucket, Key::new(&write.key));
+        orders.ranked.get(&key).cloned().unwrap_or_default()
     }
 
     /// Returns the tables that have writes whose order is [unknown](RowOrder::Unknown).

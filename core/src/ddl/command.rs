@@ -75,8 +75,6 @@ async fn fence_writes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<(
 /// Executes a statement that changes the schema, roles or privileges. Outside a transaction block,
 /// it runs in a transaction of its own, which is retried after a conflict.
 pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<CommandCompletion> {
-    let concurrent = concurrent_index::instead_of_rewrite(&instance.borrow().replicas, call)?;
-    let call = &Call { prepared: concurrent.as_ref().unwrap_or(call.prepared), ..*call };
     let requested_end = timeout_option(call).map(|_| wait_deadline(instance, call));
     let mut messages = match &call.context.transaction {
         Some(transaction) => {

@@ -13,29 +13,23 @@
 //! ```
 //!
 //! As in PostgreSQL, an invalid index remains if the session's instance fails between the commits.
-//!
-//! A plain `CREATE INDEX` outside a transaction block is [built this way](instead_of_rewrite) too
-//! if it would otherwise copy its table.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{
-    CreateIndexRequest, DdlRequest, DropRequest, IndexStage, ObjectName, SchemaOp,
+    CreateIndexRequest, DdlRequest, DropRequest, IndexStage, ObjectName, format3,
 };
-use basalt_cluster::draft::Change;
 use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, Interrupt};
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::IndexDef;
 
 use super::statement::{added_index, apply_and_commit};
 use super::yielding_lock::lock;
-use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::txn::locks::table_owners::Owners;
 
@@ -46,55 +40,6 @@ pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {
         return None;
     };
     options.is_concurrent.then_some(request)
-}
-
-/// Returns the concurrent form of the statement of `call`, if that is a plain `CREATE INDEX` outside
-/// a transaction block, and only the concurrent form avoids a copy of the table.
-///
-/// # Errors
-/// `55000` if `IF NOT EXISTS` would accept the invalid index that such a statement has left.
-pub fn instead_of_rewrite(
-    replicas: &Replicas,
-    call: &Call<'_>,
-) -> SqlResult<Option<Arc<Prepared>>> {
-    let Plan::Ddl(Ddl { request: Some(DdlRequest::CreateIndex(request)), .. }, options) =
-        &call.prepared.plan
-    else {
-        return Ok(None);
-    };
-    if options.is_concurrent || call.context.transaction.is_some() {
-        return Ok(None);
-    }
-    let ring = replicas.ring_for(call.context)?;
-    let Some(table) = ring.catalog.lookup(Some(&request.schema), &request.table) else {
-        return Ok(None);
-    };
-    // The statement itself reports an error of the request.
-    let copies_table = |request| {
-        let change = Change::Schema { requester: call.context.user, request: Box::new(request) };
-        let resolved = ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version);
-        let is_copy = |op: &SchemaOp| matches!(op, SchemaOp::Backfill(spec) if spec.copy.is_some());
-        resolved.is_ok_and(|resolution| resolution.ops().iter().any(is_copy))
-    };
-    let is_left_over = |index: &&IndexDef| {
-        request.name.as_ref() == Some(&index.name) && unfilled_column(table, index).is_some()
-    };
-    if let Some(index) = table.indexes.iter().find(is_left_over).filter(|_| request.if_not_exists) {
-        let message = format!("index \"{}\" exists but is invalid", index.name);
-        return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
-            .with_hint("Drop the index and create it again."));
-    }
-    let (request, may_update_rows) = (CreateIndexRequest::clone(request), !ring.is_decoded(table));
-    let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows };
-    if !copies_table(DdlRequest::CreateIndex(request))
-        || copies_table(DdlRequest::ConcurrentIndex(add))
-    {
-        return Ok(None);
-    }
-    let mut statement = Prepared::clone(call.prepared);
-    let Plan::Ddl(_, options) = &mut statement.plan else { panic!("CREATE INDEX has a DDL plan") };
-    options.is_concurrent = true;
-    Ok(Some(Arc::new(statement)))
 }
 
 /// Creates the index of `request`, outside a transaction block, and returns the notices.
@@ -122,7 +67,8 @@ pub async fn create(
         let state = instance.borrow();
         let ring = state.replicas.ring_for(call.context)?;
         let table = ring.catalog.lookup(Some(&request.schema), &request.table);
-        table.is_none_or(|table| !ring.is_decoded(table))
+        !format3::rewrites_for_index(ring.format())
+            || table.is_none_or(|table| !ring.is_decoded(table))
     };
     let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows };
     let prepared = &plan_stage(call.prepared, add);

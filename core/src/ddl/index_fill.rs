@@ -1,17 +1,23 @@
-//! Completes an invalid index while writers continue, in up to two passes over its table. Both make
-//! their changes in small serializable transactions.
+//! Completes a new index in up to two passes over its table.
 //!
 //! 1. If storage [cannot compute](basalt_expr::index_expression) an expression of the index, the
 //!    rows that lack it are updated to store it. Every other write stores it too, so a row that
-//!    still lacks it has not changed since the pass read it. These updates fire no triggers.
+//!    still lacks it has not changed since the pass read it. These updates fire no triggers, and are
+//!    [hidden](basalt_shard::feed::HIDDEN_RANK) from logical decoding.
 //! 2. The index table of a [global index](basalt_types::global_index) gets its missing entries.
 //!    Every write that gives a row a key also adds its entry, and removes no other row's entry. The
 //!    pass therefore leaves each row with an entry of its own, which proves a unique key.
 //!
-//! A transaction for several rows never waits for a lock, so it cannot deadlock with a writer or
-//! keep one waiting for long. After a conflict, the batch is halved, and a single row does wait.
+//! An invalid index is completed while writers continue, in small serializable transactions. A
+//! transaction for several rows never waits for a lock, so it cannot deadlock with a writer or keep
+//! one waiting for long. After a conflict, the batch is halved, and a single row does wait.
+//!
+//! Any other index is built while writers wait. The updates of the first pass are then ordinary
+//! writes of the statement's transaction, which spill if they are many and end with it. Its global
+//! index is new, and is [filled](super::backfill::fill_global_index) directly.
 
 use basalt_base::{SqlResult, SqlState};
+use basalt_catalog::ddl::lacking_column;
 use basalt_exec::ExecContext;
 use basalt_exec::global_index::IndexTable;
 use basalt_exec::write::table_rewrite::{TableRewrite, writes_to_unfilled_rows};
@@ -20,6 +26,7 @@ use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Call, Transaction};
+use basalt_shard::feed::hidden_order;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef, TableRef};
 use basalt_types::{RowRef, RowWrite};
 use bytes::Bytes;
@@ -48,9 +55,7 @@ pub async fn run(
     table: &TableRef,
     index: &IndexDef,
 ) -> SqlResult<()> {
-    let timeout = call.context.settings.borrow().timeouts().lock;
-    let waiter = WaitingSession::new(call.context.values.backend_pid, timeout);
-    let mut fill = IndexFill { owners, access: TableAccess::default(), waiter };
+    let mut fill = IndexFill::new(owners, call);
     if let Some(column) = unfilled_column(table, index) {
         fill.store_expressions(call, table, column).await?;
     }
@@ -64,13 +69,103 @@ pub async fn run(
     for_each_page(owners, table, RowAccess::Shared, fill_page).await
 }
 
+/// Updates the rows of `table` to store the expressions of the valid indexes that it has gained
+/// since it was `old`, in the transaction of `owners`. That must have locked and installed the
+/// table.
+///
+/// # Errors
+/// Any error of an expression or a write.
+pub async fn store_in_transaction(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    old: &TableDef,
+    table: &TableRef,
+) -> SqlResult<()> {
+    let added = table.valid_indexes().filter(|index| !old.has_index(index.id));
+    let Some(column) = added.filter_map(|index| lacking_column(old, table, index)).max() else {
+        return Ok(());
+    };
+    let fill = IndexFill::new(owners, call);
+    let update = async |writes: Vec<RowWrite>| {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        basalt_runtime::sometimes!("schema: a transaction stores an index expression in place");
+        owners.with_draft(|draft, _| draft.note_buffered_writes([table.id]))?;
+        let (executor, cache) = fill.begin_statement(owners.transaction, writes.len());
+        executor.send_in_order(divide_hidden(&executor, &cache, writes).await?).await?;
+        owners.transaction.next_statement();
+        Ok(())
+    };
+    for_each_unfilled_page(owners, call, table, column, RowAccess::Exclusive, update).await
+}
+
+/// Calls `store` for each page of `table`, with the new versions of the rows that lack `column`.
+/// These store all index expressions.
+async fn for_each_unfilled_page(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    table: &TableRef,
+    column: ColumnIndex,
+    access: RowAccess,
+    mut store: impl AsyncFnMut(Vec<RowWrite>) -> SqlResult<()>,
+) -> SqlResult<()> {
+    let copy =
+        |(index, of): (usize, &ColumnDef)| Expr::Column { index, ty: of.ty, typmod: of.typmod };
+    let columns = table.columns.iter().enumerate().map(copy).collect();
+    let mut rewrite = TableRewrite::new(table, table.clone(), columns, &[])?;
+    let (instance, layout) = (owners.instance, basalt_plan::layout_of(table));
+    let time = instance.borrow().env.now.wall.since_2000();
+    let convert = async |rows: &[Bytes]| {
+        let mut unfilled = Vec::new();
+        for row in rows {
+            if !RowRef::new(&layout, row)?.has_bytes(column.into()) {
+                unfilled.push(row.clone());
+            }
+        }
+        let writes = convert_page(instance, call, time, &mut rewrite, &unfilled).await?;
+        store(writes.to_row_writes()).await
+    };
+    for_each_page(owners, table, access, convert).await
+}
+
+/// Divides `writes` by replica set, as a statement that logical decoding omits.
+async fn divide_hidden(
+    executor: &RemoteExecutor<'_>,
+    cache: &RemoteRowCache,
+    writes: Vec<RowWrite>,
+) -> SqlResult<Shares> {
+    let orders = vec![hidden_order(); writes.len()];
+    executor.divide(cache, Default::default(), writes, orders).await
+}
+
 struct IndexFill<'a> {
     owners: Owners<'a>,
     access: TableAccess,
     waiter: WaitingSession,
 }
 
-impl IndexFill<'_> {
+impl<'a> IndexFill<'a> {
+    fn new(owners: Owners<'a>, call: &Call<'_>) -> IndexFill<'a> {
+        let timeout = call.context.settings.borrow().timeouts().lock;
+        let waiter = WaitingSession::new(call.context.values.backend_pid, timeout);
+        IndexFill { owners, access: TableAccess::default(), waiter }
+    }
+
+    /// Begins a statement of `transaction` that processes `rows` rows.
+    fn begin_statement<'s>(
+        &'s self,
+        transaction: &'s Transaction,
+        rows: usize,
+    ) -> (RemoteExecutor<'s>, RemoteRowCache) {
+        let (Owners { instance, interrupt, .. }, waiter) = (self.owners, self.waiter);
+        transaction.begin_statement();
+        transaction.next_attempt();
+        instance.borrow().env.charge_rows(rows);
+        let cache = RemoteRowCache::new(&instance.borrow(), transaction);
+        (RemoteExecutor { instance, transaction, access: &self.access, waiter, interrupt }, cache)
+    }
+
     /// Updates the rows of `table` that lack `column`, so that they store all index expressions.
     async fn store_expressions(
         &self,
@@ -79,31 +174,15 @@ impl IndexFill<'_> {
         column: ColumnIndex,
     ) -> SqlResult<()> {
         basalt_runtime::sometimes!("schema: rows are updated to store an index expression");
-        let copy =
-            |(index, of): (usize, &ColumnDef)| Expr::Column { index, ty: of.ty, typmod: of.typmod };
-        let columns = table.columns.iter().enumerate().map(copy).collect();
-        let mut rewrite = TableRewrite::new(table, table.clone(), columns, &[])?;
-        let (instance, layout) = (self.owners.instance, basalt_plan::layout_of(table));
-        let time = instance.borrow().env.now.wall.since_2000();
         let updates = async |executor: &RemoteExecutor<'_>,
                              cache: &RemoteRowCache,
                              writes: &[RowWrite]| {
             let find =
                 |context: &ExecContext<'_>| writes_to_unfilled_rows(table, column, writes, context);
             let writes = executor.run_internal(cache, find).await??;
-            SqlResult::Ok(vec![
-                executor.divide(cache, Default::default(), writes, Vec::new()).await?,
-            ])
+            SqlResult::Ok(vec![divide_hidden(executor, cache, writes).await?])
         };
-        let fill_page = async |rows: &[Bytes]| {
-            let mut unfilled = Vec::new();
-            for row in rows {
-                if !RowRef::new(&layout, row)?.has_bytes(column.into()) {
-                    unfilled.push(row.clone());
-                }
-            }
-            let writes = convert_page(instance, call, time, &mut rewrite, &unfilled).await?;
-            let writes = writes.to_row_writes();
+        let update = async |writes: Vec<RowWrite>| {
             self.write_in_batches(&writes, &updates).await?;
             // The snapshot of the statement would retain the old version of every row. All rows of
             // a page have the same owners.
@@ -112,7 +191,7 @@ impl IndexFill<'_> {
                 None => Ok(()),
             }
         };
-        for_each_page(self.owners, table, RowAccess::Shared, fill_page).await
+        for_each_unfilled_page(self.owners, call, table, column, RowAccess::Shared, update).await
     }
 
     /// Commits the locks and writes that `plan` returns for `rows`, in one transaction per batch.
@@ -158,13 +237,7 @@ impl IndexFill<'_> {
         rows: &[T],
         plan: &impl AsyncFn(&RemoteExecutor<'_>, &RemoteRowCache, &[T]) -> SqlResult<Vec<Shares>>,
     ) -> SqlResult<()> {
-        let (Owners { instance, interrupt, .. }, waiter) = (self.owners, self.waiter);
-        let executor =
-            &RemoteExecutor { instance, transaction, access: &self.access, waiter, interrupt };
-        transaction.begin_statement();
-        transaction.next_attempt();
-        instance.borrow().env.charge_rows(rows.len());
-        let cache = &RemoteRowCache::new(&instance.borrow(), transaction);
+        let (executor, cache) = &self.begin_statement(transaction, rows.len());
         for shares in plan(executor, cache, rows).await? {
             if rows.len() == 1 {
                 executor.send_in_order(shares).await?;

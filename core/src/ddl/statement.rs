@@ -501,7 +501,12 @@ async fn execute_resolved(
     for new in ops.iter().filter_map(SchemaOp::new_database) {
         databases::copy_rows(owners, &catalog, new).await?;
     }
-    // Fill the global indexes first, because the validation of foreign keys may use them.
+    let is_replaced =
+        |id| ops.iter().any(|op| op.relation() == Some(id) && op.new_storage().is_some());
+    for table in tables.clone().filter(|table| !is_replaced(table.id)) {
+        Box::pin(index_fill::store_in_transaction(owners, call, &stored[&table.id], table)).await?;
+    }
+    // Fill the global indexes next, because the validation of foreign keys may use them.
     for (table, index, _) in unfilled {
         backfill::fill_global_index(owners, call, table, index).await?;
     }

@@ -9,8 +9,9 @@
 //!   replica set A   1: insert     3: delete ─┐                   5: insert
 //!   replica set B                 3: insert ─┴─ one update of the primary key
 //! ```
-//! A table rewrite is omitted, as in PostgreSQL. The writes that precede a rewrite, a truncation or
-//! a drop in its transaction are committed to the storage that it discards, so the feed has them.
+//! A table rewrite is omitted, as in PostgreSQL, and so are the updates of an index build. The
+//! writes that precede a rewrite, a truncation or a drop in its transaction are committed to the
+//! storage that it discards, so the feed has them.
 //!
 //! A backup gets the catalog as of the commit, and then only the net effect on each row.
 
@@ -23,7 +24,7 @@ use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::ddl::import::is_local_schema;
 use basalt_cluster::catalog_history::CatalogChange;
 use basalt_cluster::draft_registry::{ResolvedChange, TruncateOptions};
-use basalt_shard::feed::{FeedRecord, Previous, RowChange, StagedChanges};
+use basalt_shard::feed::{FeedRecord, HIDDEN_RANK, Previous, RowChange, StagedChanges};
 use basalt_types::RowWrite;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
@@ -512,7 +513,7 @@ impl FeedReader {
                 changes.extend(Some(change).filter(|change| !change.is_superseded));
                 continue;
             }
-            if self.context.is_refresh(&change) {
+            if change.rank == Some(HIDDEN_RANK) || self.context.is_refresh(&change) {
                 continue;
             }
             // A half has no partner if the table was published while the transaction committed.

@@ -305,33 +305,56 @@ fn stored_expressions_are_checked_and_no_index_relies_on_missing_ones() {
 }
 
 #[test]
-fn a_plain_statement_does_not_accept_the_index_that_its_failed_attempt_has_left() {
-    for_each_table(&TABLES[..1], |world| {
-        let create = "create index if not exists by_k on t (stored(k))";
-        world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
-        leave_invalid(world, DDL, create);
+fn a_transaction_stores_an_expression_in_place_and_rolls_it_back() {
+    for_each_table(&TABLES, |world| {
+        let trigger = "create or replace function refuse() returns trigger language plpgsql
+                       as 'begin raise exception ''fired''; end'; create trigger refuse before
+                       update on t for each row execute function refuse()";
+        world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION"), (trigger, "CREATE TRIGGER")]);
+        let count = "select 'n' || count(*) from t where stored(k) between -300 and -200";
         let statements = [
-            (create, "C55000"),
-            ("drop index by_k", "DROP INDEX"),
-            (create, "CREATE INDEX"),
-            (create, "already exists, skipping"),
-            (STATE, "is true"),
+            ("begin; insert into t values (201, 201); savepoint s", "SAVEPOINT"),
+            ("create unique index on t (stored(k / 2))", "C23505"),
+            ("rollback to s", "ROLLBACK"),
+            ("create unique index on t (stored(nullif(k, k))) nulls not distinct", "C23505"),
+            ("rollback to s; create index on t ((1 / stored(k - 150)))", "C22012"),
+            ("rollback to s; create index on t ((stored(k)::text)); rollback to s", "ROLLBACK"),
+            ("create unique index by_k on t (stored(k)) nulls not distinct", "CREATE INDEX"),
+            ("set local enable_seqscan = off; insert into t values (202, 202)", "INSERT"),
+            (&format!("explain {count}"), "by_k"),
+            (count, "n3"),
         ];
         world.expect(0, DDL, &statements);
+        let begin = "begin isolation level repeatable read; select 'n' || count(*) from t";
+        world.expect(0, IDLE, &[(begin, "n200")]);
+        world.expect(0, DDL, &[("commit", "COMMIT")]);
+        // In this snapshot, no row stores the expression.
+        let search = format!("set local enable_seqscan = off; {count}");
+        world.expect(0, IDLE, &[(&search, "C40001"), ("rollback", "ROLLBACK")]);
+        let statements = [
+            (&*format!("begin; {search}; commit"), "n3"),
+            ("insert into t values (0, 7)", "C23505"),
+        ];
+        world.expect(0, WRITER, &statements);
     });
 }
 
 #[test]
-fn the_rows_of_a_decoded_table_are_not_updated_for_an_index() {
-    for decode in [
-        "create publication p for table t",
-        "select pg_create_logical_replication_slot('s', 'test_decoding')",
-    ] {
-        for_each_table(&TABLES[..1], |world| {
-            world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
-            assert!(!world.returns(0, DDL, decode, "ERROR"));
-            let create = "create index concurrently on t (stored(k))";
-            world.expect(0, DDL, &[(create, "cannot be built concurrently")]);
-        });
-    }
+fn the_updates_for_an_index_are_not_decoded() {
+    for_each_table(&TABLES[..4], |world| {
+        let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
+        let changes = "select '<' || string_agg(substring(data from ': (.)'), '') || '>'
+                       from pg_logical_slot_get_changes('s', null, null) where data like 'table%'";
+        let statements = [
+            (FUNCTIONS, "CREATE FUNCTION"),
+            (slot, "SELECT 1"),
+            ("begin; insert into t values (0, 0); create index on t (stored(k))", "CREATE INDEX"),
+            ("update t set v = v where k = 5; delete from t where k = 6; commit", "COMMIT"),
+            ("create index concurrently on t (stored(id))", "CREATE INDEX"),
+        ];
+        world.expect(0, DDL, &statements);
+        assert!(!world.received(0, DDL, "NOTICE"), "{:?}", world.response(0, DDL));
+        let drop_slot = ("select pg_drop_replication_slot('s')", "SELECT 1");
+        world.expect(0, DDL, &[(changes, "<IUD>"), drop_slot]);
+    });
 }

@@ -6,8 +6,9 @@ use basalt_runtime::probe;
 
 use super::cold_faults::cold_paths;
 use super::cold_tables::OTHER;
+use super::concurrent_indexes::FUNCTIONS;
 use super::golden::Session;
-use super::world::{change_limits, replica_sets};
+use super::world::{change_limits, cluster_of, replica_sets};
 use super::*;
 
 const MEMORY: u64 = 8 << 20;
@@ -17,22 +18,28 @@ const TOTALS: &str = "select count(*), sum(v) from t";
 const LOADED: &str = "2400 | 0\n";
 const UPDATED: &str = "2400 | 2400\n";
 
+/// Gives an instance 8 MB of memory, and derives its other limits from that.
+pub(super) fn use_little_memory(limits: &mut Limits) {
+    let statement_memory = MEMORY as usize / 4;
+    *limits = Limits {
+        memory: MEMORY,
+        statement_memory,
+        spill_from: statement_memory / 4 * 3,
+        log_before_snapshot: MEMORY / 8,
+        cold: ColdLimits::for_memory(MEMORY),
+        ..limits.clone()
+    };
+}
+
 /// Returns a session on the leader of `replicas` instances with little memory, and the empty table
 /// `t`.
 fn small_replica_set(replicas: u8) -> Session {
-    let (mut world, statement_memory) = (World::new(), MEMORY as usize / 4);
+    let mut world = World::new();
     for at in 0..replicas {
         world.add_with(|config| {
             config.replication_factor = replicas;
-            config.limits = Limits {
-                memory: MEMORY,
-                statement_memory,
-                spill_from: statement_memory / 4 * 3,
-                log_before_snapshot: MEMORY / 8,
-                buckets: 30,
-                cold: ColdLimits::for_memory(MEMORY),
-                ..config.limits.clone()
-            };
+            config.limits.buckets = 30;
+            use_little_memory(&mut config.limits);
         });
         world.run(Duration::from_millis(if at == 0 { 100 } else { 0 }));
     }
@@ -312,6 +319,88 @@ fn table_of_most_of_the_memory_is_rewritten_and_reloaded() {
     session.expect(&format!("begin; truncate t; {} commit", inserts(ROWS)), "COMMIT");
     session.expect(TOTALS, LOADED);
     check_clean(&mut session.world);
+}
+
+const BUILD: &str = "create unique index by_call on t (stored(id)) nulls not distinct";
+const SEARCH: &str = "select count(*) from t where stored(id) between -10 and -1";
+const BUILT: &str = "select count(*) from pg_class where relname = 'by_call'";
+
+/// Returns `sets` replica sets of `factor` instances, in which `t` takes most of the memory.
+fn loaded_sets(sets: u8, factor: u8) -> Session {
+    let mut session = match sets {
+        1 => small_replica_set(factor),
+        _ => Session::in_world(cluster_of(sets, factor, use_little_memory)),
+    };
+    let create = "create table if not exists t (id int primary key, v int, note text)
+                  distributed by (id)";
+    session.expect(&format!("{FUNCTIONS}; {create}"), "CREATE TABLE");
+    session.expect(&format!("begin; {} commit", inserts(ROWS * u32::from(sets))), "COMMIT");
+    session
+}
+
+#[test]
+fn table_of_most_of_the_memory_stores_an_index_expression() {
+    for (sets, factor) in [(1, 3), (3, 1)] {
+        let mut session = loaded_sets(sets, factor);
+        let setup = "create table child (id int references t); create publication p for table t";
+        session.expect(setup, "CREATE PUBLICATION");
+        session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "(s,");
+        // The files keep the rows of the first index, whose expression has another type.
+        let undone = "begin isolation level read committed; savepoint s;
+                      create index on t ((stored(id)::text)); rollback to s";
+        session.expect(&format!("{undone}; {BUILD}; {SEARCH}"), "\n10\n");
+        assert_ne!(cold_paths(&session.world, 0), [""; 0]);
+        session.expect("commit", "COMMIT");
+        session.expect(&format!("explain {SEARCH}"), "by_call");
+        session.expect(SEARCH, "\n10\n");
+        let trigger = "create function noted() returns event_trigger language plpgsql
+                       as 'begin raise notice ''noted''; end';
+                       create event trigger noted on ddl_command_end execute function noted()";
+        session.expect(trigger, "CREATE EVENT TRIGGER");
+        session.expect("create index on t (stored(v))", "NOTICE noted\nCREATE INDEX");
+        let changes = "select count(*) from pg_logical_slot_get_changes('s', null, null)
+                       where data like 'table%'";
+        session.expect(changes, "\n0\n");
+        session.expect("select pg_drop_replication_slot('s')", "SELECT 1");
+        check_clean(&mut session.world);
+    }
+}
+
+#[test]
+fn interrupted_index_build_stores_all_expressions_or_none() {
+    let has_spilled: fn(&World) -> bool =
+        |world| world.state(0, |s| s.transactions.has_spilled_writes());
+    let is_decided: fn(&World) -> bool = |world| store(world, 0, |s| s.has_unapplied_writes());
+    for (sets, factor) in [(1, 1), (1, 3), (3, 1)] {
+        let mut session = loaded_sets(sets, factor);
+        session.world.connect(0, OTHER);
+        session.world.query(0, OTHER, &format!("set application_name = builder; {BUILD}"));
+        step_until(&mut session.world, has_spilled);
+        let cancel = "select pg_cancel_backend(pid) from pg_stat_activity
+                      where application_name = 'builder'";
+        session.expect(cancel, "\nt\n");
+        check_clean(&mut session.world);
+        assert!(session.world.received(0, OTHER, "C57014"));
+        for (is_due, built) in
+            [(has_spilled, "\n0\n"), (has_stored_entries, "\n0\n"), (is_decided, "\n1\n")]
+        {
+            let mut world = session.world;
+            world.query(0, OTHER, BUILD);
+            step_until(&mut world, is_due);
+            world.kill(0);
+            world.run(Duration::from_secs(3));
+            world.start(0);
+            world.run(Duration::from_secs(10));
+            check_clean(&mut world);
+            if world.leaders(GroupId(1)) != [0] {
+                world.transfer_leadership(GroupId(1), 0);
+            }
+            world.connect(0, OTHER);
+            session = Session::in_world(world);
+            session.expect(BUILT, built);
+            session.expect(SEARCH, "\n10\n");
+        }
+    }
 }
 
 #[test]

@@ -44,13 +44,11 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
     ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }
-    // Updating the rows in place needs room for a few pages of them, but not for all.
+    // A concurrent build needs room for a few pages of them, but not for all.
     let counted = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
     set_memory(&world, 0, (counted + (4 << 20)) / 85 * 100);
     let statements = [
-        ("begin; create index on t (stored(k))", "C53200"),
-        ("rollback", "ROLLBACK"),
-        ("create index by_call on t (stored(k))", "CREATE INDEX"),
+        ("create index concurrently by_call on t (stored(k))", "CREATE INDEX"),
         ("select 'is ' || indisvalid from pg_index where indexrelid = 'by_call'::regclass", "is t"),
     ];
     world.expect(0, DDL, &statements);

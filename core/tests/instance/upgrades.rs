@@ -209,6 +209,34 @@ fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
 }
 
 #[test]
+fn index_is_resolved_as_in_release_0_2_until_the_upgrade_is_finalized() {
+    let mut world = World::new();
+    world.add_with(|config| config.formats.newest = FormatVersion(3));
+    world.run(Duration::from_secs(1));
+    restart_with(&mut world, 0, FormatRange::RELEASE);
+    world.connect(0, CONN);
+    let setup = "create table t as select 1 as k; create publication p for table t";
+    let functions = super::concurrent_indexes::FUNCTIONS;
+    world.expect(0, CONN, &[(functions, "CREATE FUNCTION"), (setup, "CREATE PUBLICATION")]);
+    // Only a rewrite creates another stored table.
+    let rewrites = |world: &mut World| {
+        let count = |world: &World| {
+            world.state(0, |s| s.replicas.shard.as_ref().unwrap().store.tables().count())
+        };
+        let before = count(world);
+        world.expect(0, CONN, &[("begin; create index on t (stored(k))", "CREATE INDEX")]);
+        let during = count(world);
+        world.expect(0, CONN, &[("rollback", "ROLLBACK")]);
+        during > before
+    };
+    assert!(rewrites(&mut world));
+    let concurrent = "create index concurrently on t (stored(-k))";
+    world.expect(0, CONN, &[(concurrent, "cannot be built concurrently")]);
+    finalize(&mut world).unwrap();
+    assert!(!rewrites(&mut world));
+}
+
+#[test]
 fn unknown_request_gets_an_error() {
     let mut world = three_instances();
     let reply = command(&mut world, 0, Body::Unsupported { request: Some(9) });

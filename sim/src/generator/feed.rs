@@ -52,7 +52,7 @@ const FILTERS: [&str; 4] =
     ["value > 6", "value % 2 = 0 OR id < 0", "value IS NULL OR value < id * 2", "id > 0"];
 
 /// The additional statements of the plans with schema changes.
-const SCHEMA_CHANGES: [&str; 11] = [
+const SCHEMA_CHANGES: [&str; 14] = [
     "UPDATE batch SET version = version + 1, value = $0; ALTER TABLE batch REPLICA IDENTITY FULL",
     "ALTER TABLE batch REPLICA IDENTITY DEFAULT; ALTER TABLE transfer REPLICA IDENTITY FULL",
     "TRUNCATE sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
@@ -64,6 +64,10 @@ const SCHEMA_CHANGES: [&str; 11] = [
     "ALTER TABLE IF EXISTS extra_1 DROP IF EXISTS note",
     "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2; \
      ALTER TABLE counter ALTER value TYPE bigint USING value + 0",
+    "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2; \
+     DROP INDEX IF EXISTS by_call; CREATE INDEX by_call ON counter (negated(id))",
+    "CREATE INDEX CONCURRENTLY IF NOT EXISTS by_call ON counter (negated(id))",
+    "DROP INDEX IF EXISTS by_call",
     "ALTER PUBLICATION everything SET TABLES IN SCHEMA feed; \
      ALTER PUBLICATION mirrored SET (publish_via_partition_root = true)",
 ];
@@ -114,9 +118,10 @@ pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
         };
     clients
         .extend(ORDERED_WRITES.into_iter().filter(|_| plan.has(Feature::ChangeOrder)).map(client));
-    // Concurrent clients create the same table, and write to one that does not exist yet. One
-    // statement divides by zero to roll its transaction back.
-    let expected_errors = ["42P01", "42P07", "42701", "42703", "22012"].map(str::to_owned).into();
+    // Concurrent clients create the same table, write to one that does not exist yet, and drop an
+    // index during its build. One statement divides by zero to roll its transaction back.
+    let expected_errors =
+        ["42P01", "42P07", "42701", "42703", "42704", "22012"].map(str::to_owned).into();
     SimulationSpec {
         has_faults: !plan.has(Feature::Calm),
         setup,

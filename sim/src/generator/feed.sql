@@ -15,6 +15,8 @@ INSERT INTO account SELECT id, 0, 100 FROM generate_series(1, 12) id;
 INSERT INTO counter SELECT id, 0, 0 FROM generate_series(1, 4) id;
 INSERT INTO batch SELECT id, 0, 0 FROM generate_series(1, 24) id;
 INSERT INTO seat VALUES (1, 0, 1), (2, 0, 2);
+CREATE FUNCTION negated(x bigint) RETURNS bigint LANGUAGE plpgsql IMMUTABLE
+    AS 'BEGIN x := -x; RETURN x; END';
 CREATE PUBLICATION everything FOR TABLES IN SCHEMA feed;
 CREATE PUBLICATION mirrored FOR TABLE account, transfer, counter, observation, batch, sheet, seat,
     gauge WHERE ($FILTER)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, wire_enum};
 use basalt_expr::index_expression::{is_always_computable, is_computable};
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::{IndexColumn, IndexDef, TableDef};
+use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 
 use super::table_builder::check_rows;
 use super::{CreateIndexRequest, DropRequest, ObjectName, Resolver, SchemaOp};
@@ -15,8 +15,8 @@ use super::{CreateIndexRequest, DropRequest, ObjectName, Resolver, SchemaOp};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexStage {
     /// Adds the index, which is [invalid](IndexDef::is_invalid) if existing rows can violate it
-    /// or must store its expressions. Unless the build `may_update_rows` to store them, it rewrites
-    /// the table instead.
+    /// or must store its expressions. Unless the build `may_update_rows` to store them, the
+    /// index is built as in a transaction block instead.
     Add { request: Box<CreateIndexRequest>, may_update_rows: bool },
     /// Completes and checks the existing rows, and marks the index as valid.
     Validate(IndexId),
@@ -38,6 +38,18 @@ pub(super) enum IndexBuild {
     Concurrent {
         may_update_rows: bool,
     },
+}
+
+/// Returns the last column of `index` that the rows of `old` may lack although storage cannot
+/// compute it, or `None` if there is none. `new` is a later definition with the same storage and
+/// with `index`.
+pub fn lacking_column(old: &TableDef, new: &TableDef, index: &IndexDef) -> Option<ColumnIndex> {
+    let is_lacking = |at: &ColumnIndex| {
+        (usize::from(*at) >= old.columns.len() || old.is_unchecked_expression(*at))
+            && new.is_expression(*at)
+            && !is_computable(&new.columns[usize::from(*at)])
+    };
+    index.columns.iter().map(|key| key.column).filter(is_lacking).max()
 }
 
 impl Resolver<'_> {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     CatalogVersion, DatabaseId, SqlError, SqlResult, SqlState, TableId, Wire, wire_struct,
 };
@@ -83,6 +84,7 @@ impl Catalog {
                     catalog: &portable,
                     tiers: &BTreeMap::new(),
                     uses_homes: false,
+                    format: FormatVersion::CURRENT,
                     requester: ADMIN,
                     version: self.version,
                     next_oid: self.next_oid,

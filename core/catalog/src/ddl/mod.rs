@@ -23,6 +23,7 @@ mod exclusions;
 mod expiry;
 mod extensions;
 mod foreign_keys;
+pub mod format3;
 mod functions;
 mod global_indexes;
 mod guarded_keys;
@@ -80,7 +81,7 @@ pub use comments::{
     PG_CONSTRAINT, PG_DATABASE, PG_EVENT_TRIGGER, PG_EXTENSION, PG_NAMESPACE, PG_PROC,
     PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
 };
-pub use concurrent_indexes::IndexStage;
+pub use concurrent_indexes::{IndexStage, lacking_column};
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr,
     literal_objects, named_constraints, remap_columns,

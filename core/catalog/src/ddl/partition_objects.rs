@@ -5,7 +5,7 @@
 //! partition already has is adopted as the copy if it is equivalent.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
-use basalt_expr::index_expression::{is_computable, unfilled_column};
+use basalt_expr::index_expression::unfilled_column;
 use basalt_types::partition::Inherited;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef};
 use basalt_types::trigger::TriggerDef;
@@ -14,7 +14,7 @@ use super::constraints::{check_condition, drop_indexes, generation_expr};
 use super::partition_bounds::{same_column, translate_columns};
 use super::relation_names::NameAllocator;
 use super::resolve::{check_index_count, expression_column};
-use super::table_builder::{ColumnValueSource, TableBuilder};
+use super::table_builder::TableBuilder;
 use super::{CheckRequest, ForeignKeyRequest, IndexExpression, ObjectName, Resolver};
 use crate::index_deparse::column_names;
 
@@ -158,14 +158,10 @@ impl Resolver<'_> {
         hidden: Vec<ColumnDef>,
     ) -> SqlResult<()> {
         for column in hidden {
-            if is_computable(&column) {
-                builder.add_computed_column(column)?;
-            } else {
-                builder.add_column(column, ColumnValueSource::Null)?;
-            }
+            builder.add_expression_column(column)?;
         }
         // The index may share a column with an invalid one, whose build has not finished.
-        builder.has_new_generated_columns |= unfilled_column(&builder.table, &index).is_some();
+        builder.has_unfilled_index |= unfilled_column(&builder.table, &index).is_some();
         builder.needs_validation |= index.is_deferrable_primary_key()
             || index.columns.iter().any(|key| builder.table.is_unchecked_expression(key.column));
         self.push_index(&mut builder.table, index)?;

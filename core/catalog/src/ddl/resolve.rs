@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
@@ -53,6 +54,8 @@ pub struct Resolver<'a> {
     pub tiers: &'a BTreeMap<String, Tier>,
     /// Whether relations that declare no placement go to the home of their database.
     pub uses_homes: bool,
+    /// The format of the cluster, all of whose instances must resolve a request alike.
+    pub format: FormatVersion,
     /// The user that issued the request, whose privileges are checked.
     pub requester: UserId,
     /// The catalog version assigned to the changed definitions.
@@ -388,7 +391,7 @@ impl Resolver<'_> {
     }
 
     /// Resolves `CREATE INDEX`. If the `build` is concurrent, an index that existing rows can
-    /// violate or must store is added as invalid, unless the table is rewritten for it.
+    /// violate or must store is added as invalid, unless writers must wait for its rows.
     pub(super) fn create_index(
         &mut self,
         request: &CreateIndexRequest,
@@ -414,15 +417,18 @@ impl Resolver<'_> {
         let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
         let mut builder = TableBuilder::new(table);
         self.add_index(&mut builder, index, expressions)?;
-        // The rows that have yet to be updated have NULL keys, which must conflict with none.
-        if build == (IndexBuild::Concurrent { may_update_rows: true })
-            && !request.nulls_not_distinct
-        {
-            builder.needs_validation |= std::mem::take(&mut builder.has_new_generated_columns);
-        }
-        if build != IndexBuild::InTransaction && !builder.needs_rewrite() {
+        let is_concurrent = match build {
+            IndexBuild::InTransaction => false,
+            // The rows that have yet to be updated have NULL keys, which must conflict with none.
+            IndexBuild::Concurrent { may_update_rows } => {
+                !builder.has_unfilled_index || may_update_rows && !request.nulls_not_distinct
+            }
+        };
+        if is_concurrent && !builder.needs_rewrite() {
             let index = builder.table.indexes.last_mut().expect("the index was appended");
-            index.is_invalid = std::mem::take(&mut builder.needs_validation) || index.has_entries();
+            index.is_invalid =
+                builder.needs_validation || builder.has_unfilled_index || index.has_entries();
+            (builder.needs_validation, builder.has_unfilled_index) = (false, false);
         }
         builder.finish(self).map(Some)
     }

@@ -22,13 +22,15 @@
 //! | must be rewritten | [`SchemaOp::Backfill`] into a copy that replaces the table's storage |
 //!
 //! New unique and foreign keys are not part of the change. The caller finds them by comparing the
-//! definitions, and validates them with queries.
+//! definitions, and validates them with queries. It finds the index expressions that existing rows
+//! must [store](super::lacking_column) in the same way, and updates those rows in place.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
+use basalt_expr::index_expression::{is_always_computable, is_computable};
 use basalt_types::partition::LEAF_KEY_COLUMN;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Distribution, RelationKind, TableDef, TableRef,
@@ -42,7 +44,7 @@ use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
 use super::guarded_keys::{guarded_key, is_guarded};
 use super::resolve::{check_column_count, expression_column};
-use super::{BackfillSpec, IndexExpression, Resolver, SchemaOp};
+use super::{BackfillSpec, IndexExpression, Resolver, SchemaOp, format3};
 
 /// The number of dropped columns beyond which a table is rewritten, so that they cost little.
 const DROPPED_COLUMNS_MAX: usize = 64;
@@ -102,7 +104,9 @@ pub(super) struct TableBuilder {
     /// Whether the rows move to another engine.
     pub has_new_engine: bool,
     /// Whether a generated column was added, whose values must be computed for existing rows.
-    pub has_new_generated_columns: bool,
+    has_new_generated_columns: bool,
+    /// Whether existing rows must store an expression of a new index.
+    pub has_unfilled_index: bool,
     /// The changes to other relations that accompany the new definition of the altered table.
     pub related_ops: Vec<SchemaOp>,
 }
@@ -119,6 +123,7 @@ impl TableBuilder {
             has_new_key: false,
             has_new_engine: false,
             has_new_generated_columns: false,
+            has_unfilled_index: false,
             related_ops: Vec::new(),
         }
     }
@@ -138,10 +143,14 @@ impl TableBuilder {
         Ok(self.values.len() as ColumnIndex - 1)
     }
 
-    /// Adds the hidden column of an index expression, which existing rows will compute when they
-    /// are read. They are only checked for errors.
-    pub fn add_computed_column(&mut self, column: ColumnDef) -> SqlResult<()> {
-        self.needs_validation |= !basalt_expr::index_expression::is_always_computable(&column);
+    /// Adds the hidden column of an index expression. If existing rows can compute it when they are
+    /// read, they are only checked for errors.
+    pub fn add_expression_column(&mut self, column: ColumnDef) -> SqlResult<()> {
+        if is_computable(&column) {
+            self.needs_validation |= !is_always_computable(&column);
+        } else {
+            self.has_unfilled_index = true;
+        }
         self.table.columns.push(column);
         self.values.push(ColumnValueSource::Null);
         check_column_count(self.table.columns.len())
@@ -220,7 +229,8 @@ impl TableBuilder {
         // The default key also depends on the types of the primary key's columns.
         self.update_default_distribution_key();
         complete_stored_key(&mut self.table)?;
-        let needs_rewrite = self.needs_rewrite();
+        let needs_rewrite = self.needs_rewrite()
+            || self.has_unfilled_index && format3::rewrites_for_index(resolver.format);
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
                 _ if needs_rewrite => column.missing = None,

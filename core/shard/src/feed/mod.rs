@@ -25,7 +25,10 @@ mod log;
 mod record;
 mod replaced_rows;
 
-pub use history::{CommitContext, EntryBuilder, LoggedWrites, Origin, RowVersion, WriteHistory};
+pub use history::{
+    CommitContext, EntryBuilder, HIDDEN_RANK, LoggedWrites, Origin, RowVersion, WriteHistory,
+    hidden_order,
+};
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
 pub use record::{ChangePosition, FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
 pub use replaced_rows::ReplacedRowReads;

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use basalt_base::{
     CatalogVersion, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId,
 };
+use basalt_catalog::ddl::lacking_column;
 use basalt_cluster::RingState;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::Now;
@@ -318,13 +319,15 @@ impl ShardReplica {
             }
         }
         let added = draft.indexes.iter().filter(|index| !committed.has_index(index.id));
-        // Other transactions write while an invalid index is built, and must not lock its keys yet.
-        table.indexes.extend(
-            added.map(|index| IndexDef {
-                unique: index.unique && !index.is_invalid,
-                ..index.clone()
-            }),
-        );
+        table.indexes.extend(added.map(|index| IndexDef {
+            // Other transactions write while an invalid index is built, and must not lock its keys
+            // yet.
+            unique: index.unique && !index.is_invalid,
+            // The committed rows lack the expression until the draft commits. The store then sees
+            // the index become valid, and closes the table to older snapshots.
+            is_invalid: index.is_invalid || lacking_column(committed, draft, index).is_some(),
+            ..index.clone()
+        }));
         Ok(Arc::new(table))
     }
 

@@ -21,10 +21,10 @@ impl Transactions {
         self.open.get(&id)?.draft.definitions.get(&table)
     }
 
-    /// Returns whether the stored `table` is private to the uncommitted DDL of the transaction
-    /// `id`.
-    pub fn is_private(&self, id: TransactionId, table: TableId) -> bool {
-        self.open.get(&id).is_some_and(|open| open.draft.is_private(table))
+    /// Returns whether the uncommitted DDL of the transaction `id` keeps all others from writing and
+    /// locking the rows of the stored `table`, so that its own writes need no row locks.
+    pub fn is_sole_writer(&self, id: TransactionId, table: TableId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.is_sole_writer(&self.table_locks, id, table))
     }
 
     /// Keeps buckets from leaving this replica set until the transaction `id` ends. Its snapshot

@@ -10,8 +10,8 @@
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks
 //! them against the lock table when it commits.
 //!
-//! No transaction locks the rows that it writes to a table that it has created, truncated or
-//! rewritten, because no other transaction can reach them.
+//! No transaction locks the rows that it writes to a table that it has created, or has
+//! changed under an exclusive lock, because no other transaction can write or lock them.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +24,7 @@ use basalt_types::RowWrite;
 use super::{OpenTransaction, Transactions, row_locked};
 use crate::replica::ShardReplica;
 use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_locks};
+use crate::table_locks::TableLocks;
 
 /// The number of locks beyond which a serializable transaction stops locking the rows that it
 /// writes. This bounds the memory of a bulk load.
@@ -130,10 +131,23 @@ impl Transactions {
 }
 
 impl OpenTransaction {
+    /// Returns whether the schema changes of this transaction, which is `id`, keep all others from
+    /// writing and locking the rows of the stored `table`.
+    #[inline]
+    pub(super) fn is_sole_writer(
+        &self,
+        locks: &TableLocks,
+        id: TransactionId,
+        table: TableId,
+    ) -> bool {
+        self.draft.contains(table) && (self.draft.is_private(table) || locks.may_replace(id, table))
+    }
+
     /// Locks the rows of `writes`, none of which may be [blocked](Transactions::first_blocked).
     pub(super) fn lock_writes(
         &mut self,
         locks: &mut RowLocks,
+        table_locks: &TableLocks,
         store: &Store,
         progress: &TransactionProgress,
         writes: &[RowWrite],
@@ -143,7 +157,10 @@ impl OpenTransaction {
             false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
         };
         let locker = Locker::for_statement(*progress);
-        for write in writes.iter().filter(|write| !self.draft.is_private(write.table)) {
+        for write in writes {
+            if self.is_sole_writer(table_locks, progress.id, write.table) {
+                continue;
+            }
             write_locks(store, write).for_each(|request| match capacity {
                 0 => self.has_unlocked_writes = true,
                 _ => {

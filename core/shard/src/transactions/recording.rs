@@ -151,7 +151,7 @@ impl Transactions {
             }
         }
         open.writes.apply(write_position(number, part), writes);
-        open.lock_writes(&mut self.locks, &shard.store, progress, writes);
+        open.lock_writes(&mut self.locks, &self.table_locks, &shard.store, progress, writes);
         let is_cold = |write: &RowWrite| shard.store.is_cold(write.table);
         if open.writes.built_store().is_some()
             || open.write_bytes > TURN_BYTES

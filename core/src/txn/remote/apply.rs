@@ -377,8 +377,9 @@ impl State {
         if let Some((used, _)) = self.admission().blocked_table(Some(progress.id), uses) {
             return Ok(Some(LockConflict::TableLock(used)));
         }
-        let is_private = tables.iter().all(|id| self.transactions.is_private(progress.id, *id));
-        if !is_private
+        let is_sole_writer =
+            |table: &TableId| self.transactions.is_sole_writer(progress.id, *table);
+        if !tables.iter().all(is_sole_writer)
             && let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned())
         {
             return Ok(Some(LockConflict::Row(row)));
