@@ -18,6 +18,10 @@ use bytes::Bytes;
 /// has this version, so no statement can use the table.
 pub const FENCED: CatalogVersion = CatalogVersion(u64::MAX);
 
+/// The storage of a table that a committing draft drops. No table has this ID. In format 3, such a
+/// table keeps its own.
+pub const NO_STORAGE: TableId = TableId(0);
+
 /// The replicated state that a replica set keeps for one transaction's uncommitted schema changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardDraft {
@@ -26,7 +30,7 @@ pub struct ShardDraft {
     /// The stored tables that exist only for the draft, or that have extra columns or indexes for it.
     pub tables: BTreeSet<TableId>,
     /// The tables that are [`FENCED`] until the draft is decided, each with the ID of the storage
-    /// that has its rows if the draft commits.
+    /// that has its rows if the draft commits, or with [`NO_STORAGE`].
     pub fenced: BTreeMap<TableId, TableId>,
     /// The other tables that the transaction has read. No write to them commits until the draft is
     /// decided.
@@ -37,6 +41,18 @@ impl ShardDraft {
     /// Returns whether other transactions must wait until the draft is decided.
     pub fn is_committing(&self) -> bool {
         !self.fenced.is_empty() || !self.held.is_empty()
+    }
+
+    /// Returns the tables that get other storage if the draft commits, each with that storage.
+    pub fn swaps(&self) -> impl Iterator<Item = (TableId, TableId)> {
+        let fenced = self.fenced.iter().map(|(table, storage)| (*table, *storage));
+        fenced.filter(|(table, storage)| table != storage && *storage != NO_STORAGE)
+    }
+
+    /// Returns the tables whose stored rows are discarded if the draft commits, because it rewrites,
+    /// truncates or drops them.
+    pub fn discarded_tables(&self) -> impl Iterator<Item = TableId> {
+        self.fenced.iter().filter(|(table, storage)| table != storage).map(|(table, _)| *table)
     }
 }
 

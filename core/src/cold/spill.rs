@@ -36,13 +36,29 @@ pub async fn wait_until_spilled(
     if !is_spill_due(&instance.borrow(), id) {
         return Ok(());
     }
+    finish_due_spills(instance, id, interrupt).await?;
+    if check_growth(&instance.borrow(), id).is_ok() {
+        return Ok(());
+    }
+    // The writes that are still in memory may be deletes that make room. They count, and are
+    // applied in time, only if they are spilled too.
+    instance.borrow_mut().transactions.spill_all_writes(id);
+    finish_due_spills(instance, id, interrupt).await?;
+    check_growth(&instance.borrow(), id)
+}
+
+async fn finish_due_spills(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
     while is_spill_due(&instance.borrow(), id) {
         interrupt.check()?;
         let Some(task) = start(instance, id) else { break };
         wait::pause_for(instance, POLL_INTERVAL).await;
         task.error.take().map_or(Ok(()), Err)?;
     }
-    check_growth(&instance.borrow(), id)
+    Ok(())
 }
 
 /// Fails with SQLSTATE `53200` if the rows that the transaction `id` has spilled would not fit in

@@ -16,7 +16,7 @@ use basalt_runtime::Mono;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
-use basalt_shard::schema_change::{SchemaChange, ShardDraft, StorageOp};
+use basalt_shard::schema_change::{NO_STORAGE, SchemaChange, ShardDraft, StorageOp};
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
 use basalt_shard::transactions::{Transactions, transaction_lost};
@@ -567,9 +567,11 @@ impl State {
             return Ok(false);
         }
         let mut state = draft_state(shard, progress.id, opened_at);
-        // Storage that this replica set never installed can have no rows here.
-        let storage = |id: &TableId, storage: &Option<TableId>| {
-            (*id, storage.filter(|storage| state.tables.contains(storage)).unwrap_or(*id))
+        let marks_drops = shard.format() >= DEFERRED_WRITES_SINCE;
+        let storage = |id: &TableId, storage: &Option<TableId>| match storage {
+            None if marks_drops => (*id, NO_STORAGE),
+            // Storage that this replica set never installed can have no rows here.
+            _ => (*id, storage.filter(|storage| state.tables.contains(storage)).unwrap_or(*id)),
         };
         let fenced: BTreeMap<_, _> = tables.iter().map(|(id, to)| storage(id, to)).collect();
         let ops = if state.fenced == fenced { Vec::new() } else { shard.plan_fence(&fenced) };

@@ -321,6 +321,19 @@ fn table_of_most_of_the_memory_is_rewritten_and_reloaded() {
     check_clean(&mut session.world);
 }
 
+#[test]
+fn rows_take_the_room_of_another_table_that_is_dropped_or_emptied() {
+    let mut session = small_replica_set(3);
+    let into_other = inserts(ROWS).replace("into t ", "into other ");
+    session.expect("create table other (like t including all)", "CREATE TABLE");
+    session.expect(&format!("begin; {into_other} commit"), "COMMIT");
+    session.expect(&format!("begin; delete from other; {} commit", inserts(ROWS)), "COMMIT");
+    session.expect(TOTALS, LOADED);
+    session.expect(&format!("begin; drop table t; {into_other} commit"), "COMMIT");
+    session.expect("select count(*), sum(v) from other", LOADED);
+    check_clean(&mut session.world);
+}
+
 const BUILD: &str = "create unique index by_call on t (stored(id)) nulls not distinct";
 const SEARCH: &str = "select count(*) from t where stored(id) between -10 and -1";
 const BUILT: &str = "select count(*) from pg_class where relname = 'by_call'";

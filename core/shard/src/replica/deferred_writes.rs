@@ -5,7 +5,7 @@
 //! memory than they do before or after the transaction. Later log entries wait until all are
 //! applied.
 
-use basalt_base::{LogIndex, TableId};
+use basalt_base::LogIndex;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::{Now, WorkKind};
 use basalt_storage::Store;
@@ -90,15 +90,13 @@ impl ShardReplica {
         true
     }
 
-    /// Empties the tables whose rows the committed transaction has rewritten or truncated.
-    /// They are fenced until they are replaced, which waits for the new rows.
+    /// Empties the tables whose rows the committed transaction has rewritten, truncated or dropped.
+    /// They are fenced until they are replaced or removed, which waits for the new rows.
     fn free_replaced_tables(&mut self) {
         let ended = self.deferred.ended.take();
         let ended = ended.filter(|(index, _)| Some(*index) == self.store.intents_decided_at());
         let Some(draft) = ended.and_then(|(_, id)| self.drafts.get(&id)) else { return };
-        let replaced = draft.fenced.iter().filter(|(table, storage)| table != storage);
-        let replaced: Vec<TableId> = replaced.map(|(table, _)| *table).collect();
-        for table in replaced {
+        for table in Vec::from_iter(draft.discarded_tables()) {
             if !self.store.is_cold(table) && !self.store.has_intents_in(table) {
                 basalt_runtime::sometimes!(
                     "shard: a replaced table makes room for deferred writes"

@@ -52,8 +52,7 @@ impl ShardReplica {
 
     /// Returns the tables whose rows a committing schema change is about to replace.
     pub fn tables_being_replaced(&self) -> impl Iterator<Item = TableId> {
-        let fenced = self.drafts.values().flat_map(|draft| &draft.fenced);
-        fenced.filter(|(table, storage)| table != storage).map(|(table, _)| *table)
+        self.drafts.values().flat_map(ShardDraft::swaps).map(|(table, _)| table)
     }
 
     /// Returns whether the stored definition of `table` has been extended for a draft.
@@ -204,7 +203,7 @@ impl ShardReplica {
                 return None;
             }
             finished.insert(id);
-            swaps.extend(draft.fenced.iter().filter(|(id, to)| is_committed && id != to));
+            swaps.extend(draft.swaps().filter(|_| is_committed));
         }
         let version = ring.catalog.schema_version;
         if version < self.schema || version == self.schema && finished.is_empty() {

@@ -77,7 +77,10 @@ impl OpenTransaction {
         }
         let is_partly_spilled =
             |table: &TableId| self.writes.store().spilled_writes(*table).is_some();
-        self.spill.writes.keys().copied().filter(|_| self.spill.is_final).find(is_partly_spilled)
+        let is_due = |table: &TableId| {
+            self.spill.forced.contains(table) || self.spill.is_final && is_partly_spilled(table)
+        };
+        self.spill.writes.keys().copied().find(is_due)
     }
 }
 
@@ -177,6 +180,14 @@ impl Transactions {
         }
     }
 
+    /// Makes a spill due for every table with buffered writes of the transaction `id`, so that
+    /// [`Transactions::spilled_growth`] will include them.
+    pub fn spill_all_writes(&mut self, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.spill.forced = open.spill.writes.keys().copied().collect();
+        }
+    }
+
     /// Returns the running task of the transaction `id` and `false`, or a new one and `true`. Returns
     /// `None` if the transaction is not open. A task counts as running until its handles are dropped.
     pub fn spill_task(&mut self, id: TransactionId) -> Option<(Rc<SpillTask>, bool)> {
@@ -252,6 +263,7 @@ impl Transactions {
         if spill.empties_buffer() {
             basalt_runtime::sometimes!("cold: a transaction spills its writes");
             open.spill.writes.remove(&table);
+            open.spill.forced.remove(&table);
         }
         let before = open.writes.bytes();
         spill.install(open.writes.store_mut());

@@ -50,6 +50,8 @@ pub(super) struct SpillState {
     pub task: Weak<SpillTask>,
     /// Whether the transaction is committing, and so must not leave a table partly spilled.
     pub is_final: bool,
+    /// The tables whose buffered writes are due to be spilled, however few they are.
+    pub forced: BTreeSet<TableId>,
     /// The tables with released locks. Each has a timestamp after which it must not have been written,
     /// and the number of bucket ownership changes at that time.
     pub unlocked: BTreeMap<TableId, (Timestamp, u64)>,
@@ -73,6 +75,7 @@ impl SpillState {
     pub fn forget_table(&mut self, table: TableId) {
         self.writes.remove(&table);
         self.filled.remove(&table);
+        self.forced.remove(&table);
         self.unlocked.remove(&table);
         self.note_change();
     }

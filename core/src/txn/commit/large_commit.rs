@@ -36,6 +36,7 @@ use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_session::Interrupt;
 use basalt_shard::feed::{EntryBuilder, LoggedWrites, RowVersion};
 use basalt_shard::row_locks::{LockRequest, write_locks};
+use basalt_shard::schema_change::ShardDraft;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_shard::txn::receipts::Receipt;
@@ -128,11 +129,9 @@ impl DeferredGrowth {
         let free = state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Growth);
         let is_deferred = INTENT_ROOM_FACTOR * bytes > free
             || bytes > 0 && store.bytes() > state.env.config.limits.cold.defer_at;
-        let fenced = shard.drafts().get(&id).into_iter().flat_map(|draft| &draft.fenced);
-        let is_freed = |(table, storage): &(&TableId, &TableId)| {
-            table != storage && !store.is_cold(**table) && buffer.table_keys(**table) == 0
-        };
-        let freed: u64 = fenced.filter(is_freed).map(|(table, _)| store.table_bytes(*table)).sum();
+        let discarded = shard.drafts().get(&id).into_iter().flat_map(ShardDraft::discarded_tables);
+        let is_freed = |table: &TableId| !store.is_cold(*table) && buffer.table_keys(*table) == 0;
+        let freed: u64 = discarded.filter(is_freed).map(|table| store.table_bytes(table)).sum();
         let growth: i64 = spilled().map(|writes| writes.growth()).sum();
         let total = store.bytes().saturating_sub(freed).saturating_add_signed(growth);
         is_deferred.then_some(DeferredGrowth { current: -(freed as i64), peak: 0, total })
@@ -396,9 +395,16 @@ impl<'a> LargeCommit<'a> {
     async fn stage(&mut self, progress: TransactionProgress) -> Result<(), LargeCommitError> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         self.deferred = DeferredGrowth::of(&self.instance.borrow(), progress.id);
-        // Intents leave memory in log order, and only those of cold tables can do so early.
+        // Intents leave memory in log order, and only those of cold tables can do so early. The
+        // tables that shrink come next, because deferred writes to the others may need their room.
         let mut spilled = std::mem::take(&mut self.spilled);
-        spilled.sort_by_key(|rows| !is_cold(&self.instance.borrow(), rows.table()));
+        spilled.sort_by_cached_key(|rows| {
+            let state = self.instance.borrow();
+            let buffer =
+                state.transactions.writes_of(progress.id).and_then(WriteBuffer::built_store);
+            let writes = buffer.and_then(|buffer| buffer.spilled_writes(rows.table()));
+            (!is_cold(&state, rows.table()), writes.is_some_and(|writes| writes.growth() > 0))
+        });
         for mut rows in spilled {
             let mut is_done = false;
             while !is_done {
