@@ -7,13 +7,14 @@ pub use crate::advisory::message::{
     AdvisoryRequest, Claim, ClaimReport, Incarnation, Registration,
 };
 pub use crate::atomic_file::FileFraming;
-pub use crate::backup_service::applier::Converter;
+pub use crate::backup_service::applier::{Applier, Converter};
 pub use crate::backup_service::importer::has_outdated_keys;
 pub use crate::backup_service::stream::{Row, Rows, Shape};
 pub use crate::ddl::message::{DraftRequest, SequenceOperation, SequenceRequest};
 pub use crate::deadline::{LeaderDeadline, WaitAllowance};
 pub use crate::errors::outcome_unknown;
 pub use crate::feed::message::FeedRequest;
+pub use crate::feed::slots::SlotClient;
 pub use crate::metrics::MetricsCollector;
 pub use crate::query::message::FragmentResponse;
 pub use crate::security::logins::salt_secret;

@@ -72,7 +72,8 @@ pub enum SlotEntry {
         until: Timestamp,
     },
     FinishRestore,
-    /// Closes a live copy to clients until `FinishRestore`, unless it is closed already.
+    /// Closes a live copy to clients until `FinishRestore`, unless it is closed already. Only
+    /// release 0.2 proposes this.
     CloseCopy {
         source: String,
     },

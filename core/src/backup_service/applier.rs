@@ -6,7 +6,7 @@
 //! appliers run or the outcome of a commit is unknown.
 
 use basalt_base::codec::{FormatVersion, Reader};
-use basalt_base::{BucketId, DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::{RowOrder, key_encoding};
 use basalt_plan::{TableAccess, layout_of};
@@ -27,7 +27,6 @@ use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
 use crate::state::InstanceHandle;
 use crate::txn;
-use crate::txn::commit::large_commit::entry_batch_len;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
@@ -151,11 +150,6 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// See [`ddl::statement::invalidate_plans`].
-    pub async fn invalidate_plans(&self, database: DatabaseId) -> SqlResult<()> {
-        Box::pin(ddl::statement::invalidate_plans(self.owners(), database)).await
-    }
-
     fn progress_row(&self, table: &TableDef, id: i32, value: &[u8]) -> SqlResult<RowWrite> {
         let values = [Datum::Int4(id), Datum::text(self.owner), Datum::Bytea(value.into())];
         let mut row = Vec::new();
@@ -193,42 +187,9 @@ impl<'a> Applier<'a> {
     /// Adds `rows`, which are encoded in `format`, to the transaction.
     pub(super) async fn add_rows(&mut self, rows: Rows, format: FormatVersion) -> SqlResult<()> {
         let table = self.table(rows.table)?.ok_or_else(|| diverged("the set of tables"))?;
-        let mut writes = convert_rows(self.instance, &table, &rows, format).await?;
-        // A sequence can be filled with several values in turn.
-        match self.private_storage(table.id).filter(|_| rows.is_fill && table.sequence().is_none())
-        {
-            Some(storage) => self.fill(table.id, storage, writes).await,
-            None => {
-                self.pending.append(&mut writes);
-                Ok(())
-            }
-        }
-    }
-
-    /// Returns the ID of the storage that this transaction has created for `table`, if any.
-    fn private_storage(&self, table: TableId) -> Option<TableId> {
-        let relation = *self.transaction.draft.borrow().as_ref()?.relations().get(&table)?;
-        (relation.is_new || relation.storage != table).then_some(relation.storage)
-    }
-
-    /// Stores the rows of a rewrite, which unlike buffered writes need not fit in memory.
-    async fn fill(
-        &mut self,
-        table: TableId,
-        storage: TableId,
-        mut writes: Vec<RowWrite>,
-    ) -> SqlResult<()> {
-        self.owners().install([table]).await?;
-        writes.iter_mut().for_each(|write| write.table = storage);
-        writes.sort_by(|a, b| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
-        while !writes.is_empty() {
-            let count =
-                entry_batch_len(&writes, self.instance.borrow().env.config.limits.page_rows);
-            self.transaction.next_attempt();
-            let block = basalt_types::write_block::WriteBlock::of(&writes[..count]);
-            txn::remote::fill::fill(self.owners(), block).await?;
-            writes.drain(..count);
-        }
+        // The rows of a rewrite are ordinary writes too, so that they can wait on disk for the room
+        // of the old rows.
+        self.pending.append(&mut convert_rows(self.instance, &table, &rows, format).await?);
         Ok(())
     }
 

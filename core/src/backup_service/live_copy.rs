@@ -9,22 +9,18 @@
 //! shares into which the source divides the changes of a batch. The batches themselves carry the
 //! existing rows of global tables, and the transactions that change the catalog.
 //!
-//! A transaction can be too large for the memory of the copy, which may have fewer replica sets
-//! than its source. The worker then applies it in parts:
-//!
-//! ```text
-//!   store its batches in the progress table ─► close the cluster ─► apply each batch ─► open it
-//! ```
-//! Every step commits together with the [`Progress`], so another worker can continue. The cluster
-//! closes only once it has the whole transaction on disk, so it can open again without its source.
+//! A transaction of any size is applied as one. Like that of a client, it
+//! [spills](crate::cold::spill) if it outgrows its memory.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use basalt_backup::protocol::{
     self, Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Share, Start,
 };
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use basalt_cluster::slots::SlotEntry;
+use basalt_runtime::Mono;
 use basalt_session::pid;
 use basalt_shard::transactions::transaction_lost;
 use basalt_subscriber::cluster_source::connect;
@@ -33,6 +29,7 @@ use basalt_subscriber::{SubscriberEngine, Worker};
 use bytes::Bytes;
 
 use crate::backup_service::applier::Applier;
+use crate::backup_service::format3::{self, StoredBatches};
 use crate::backup_service::helpers::{Helpers, progress_owner, restore_point};
 use crate::backup_service::{begin_restore, recorded_position, source_link};
 use crate::feed::position::Position;
@@ -41,35 +38,16 @@ use crate::feed::span;
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 
-/// The maximum size of a [`Chunk`] in bytes. A whole batch may exceed the size limit of a value.
-const CHUNK_BYTES: usize = 128 << 10;
+/// The least time between two log lines about the progress of the initial copy.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The contents of the progress row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Progress {
     /// The cursor of the last boundary that the tables have reached, if any.
     cursor: Option<Bytes>,
-    /// The batches after `cursor` that are stored in the progress table.
+    /// The batches that a worker of release 0.2 has left in the progress table, if any.
     stored: Option<StoredBatches>,
-}
-
-/// Batches that are stored as consecutive rows of [`Chunk`]s.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct StoredBatches {
-    /// A random number, so that the rows of two workers cannot be mixed.
-    attempt: u64,
-    /// The IDs of the first row that remains, and of the row after the last.
-    next_row: i32,
-    end_row: i32,
-    /// The end of the last batch, once that is stored.
-    boundary: Option<Boundary>,
-}
-
-/// A part of a stored batch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Chunk {
-    bytes: Bytes,
-    is_last: bool,
 }
 
 /// The state of a running worker.
@@ -83,6 +61,8 @@ struct CopyWorker<'a> {
     progress: Progress,
     /// Whether this worker has reached a boundary.
     has_committed: bool,
+    /// The earliest time for the next log line about the initial copy.
+    log_at: Mono,
 }
 
 /// The connection to the source, and the next request.
@@ -109,8 +89,9 @@ pub async fn run(
     let owner = &progress_owner(def.oid);
     let recorded = recorded_position(client, owner).await?;
     let progress = recorded.clone().map(protocol::decode).transpose()?.unwrap_or_default();
+    let log_at = instance.borrow().env.now.mono;
     let mut copy_worker =
-        CopyWorker { client, worker, owner, recorded, progress, has_committed: false };
+        CopyWorker { client, worker, owner, recorded, progress, has_committed: false, log_at };
     copy_worker.finish_stored().await?;
     let connected = unless_interrupted(interrupt, connect(engine, def)).await;
     let Some(mut upstream) = connected.transpose()? else { return Ok(()) };
@@ -179,28 +160,12 @@ impl<'a> CopyWorker<'a> {
 
     /// Applies the stream up to its next boundary, and returns that.
     async fn apply_next(&mut self, source: &mut Source<'_>) -> SqlResult<Boundary> {
-        loop {
-            let first = self.next_batch(source).await?;
-            let (is_large, has_shares) = (first.end.is_none(), !first.shares.is_empty());
-            if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts")
-            {
-                return self.apply_in_parts(source, first).await;
-            }
-            let mut applier = self.begin();
-            let applied = self.apply_to_boundary(&mut applier, source, first).await;
-            let cursor = applied.as_ref().ok().map(|end| end.cursor.clone());
-            match self.commit(applier, applied, Progress { cursor, stored: None }).await {
-                Ok(end) => return self.report(&end).await.map(|()| end),
-                Err(error) if (is_large || has_shares) && error.state == SqlState::OutOfMemory => {}
-                Err(error) => return Err(error),
-            }
-            // Without shares, the same changes come in smaller batches, which can also be stored.
-            (source.read.part, source.read.copier) = (0, undivided());
-            if is_large {
-                let first = self.next_batch(source).await?;
-                return self.apply_in_parts(source, first).await;
-            }
-        }
+        let first = self.next_batch(source).await?;
+        let mut applier = self.begin();
+        let applied = self.apply_to_boundary(&mut applier, source, first).await;
+        let cursor = applied.as_ref().ok().map(|end| end.cursor.clone());
+        let end = self.commit(applier, applied, Progress { cursor, stored: None }).await?;
+        self.report(&end).await.map(|()| end)
     }
 
     fn begin(&self) -> Applier<'a> {
@@ -215,105 +180,32 @@ impl<'a> CopyWorker<'a> {
         done: SqlResult<T>,
         progress: Progress,
     ) -> SqlResult<T> {
-        if let Err(error) = done {
-            return Err(applier.fail(self.recorded.as_ref(), error).await);
-        }
         let encoded = protocol::encode(&progress);
-        applier.commit(&encoded).await?;
+        let committed = match &done {
+            Ok(_) => applier.commit(&encoded).await,
+            Err(error) => Err(applier.fail(self.recorded.as_ref(), error.clone()).await),
+        };
+        committed.map_err(|error| format3::with_upgrade_hint(self.client.instance, error))?;
         (self.recorded, self.progress) = (Some(encoded), progress);
         done
     }
 
-    /// Runs `work` in a new transaction, and commits the updated [`Progress`] together with its
-    /// rows.
-    async fn transact(
-        &mut self,
-        work: impl AsyncFnOnce(&mut Applier<'a>, &mut Progress) -> SqlResult<()>,
-    ) -> SqlResult<()> {
-        let (mut applier, mut progress) = (self.begin(), self.progress.clone());
-        let done = match applier.expect(self.recorded.as_ref()).await {
-            Ok(()) => work(&mut applier, &mut progress).await,
-            Err(error) => Err(error),
-        };
-        self.commit(applier, done, progress).await
-    }
-
-    /// Stores the stream from `batch` to the next boundary, applies it, and returns the boundary.
-    async fn apply_in_parts(
-        &mut self,
-        source: &mut Source<'_>,
-        mut batch: Batch,
-    ) -> SqlResult<Boundary> {
-        let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().env.random::<8>());
-        let mut stored = StoredBatches { attempt, next_row: 1, end_row: 1, boundary: None };
-        loop {
-            self.transact(async |applier, progress| {
-                let mut rest = batch.changes.clone();
-                while !rest.is_empty() {
-                    let bytes = rest.split_to(rest.len().min(CHUNK_BYTES));
-                    let chunk = protocol::encode(&Chunk { bytes, is_last: rest.is_empty() });
-                    applier.write_value(stored.end_row, Some(&chunk))?;
-                    stored.end_row += 1;
-                }
-                stored.boundary.clone_from(&batch.end);
-                progress.stored = Some(stored.clone());
-                Ok(())
-            })
-            .await?;
-            if let Some(end) = batch.end {
-                return self.finish_stored().await.map(|()| end);
-            }
-            source.read.part += 1;
-            batch = self.next_batch(source).await?;
-        }
-    }
-
-    /// Applies the stored batches if they reach a boundary, and deletes them in any case.
+    /// Applies the batches that release 0.2 has stored, if any. This does not need the source.
     async fn finish_stored(&mut self) -> SqlResult<()> {
         let Some(mut stored) = self.progress.stored.clone() else { return Ok(()) };
-        if stored.boundary.is_some() {
-            basalt_runtime::sometimes!("live copy: stored batches are applied");
-            self.close_cluster().await?;
+        let mut applier = self.begin();
+        let drained = match applier.expect(self.recorded.as_ref()).await {
+            Ok(()) => stored.drain(&mut applier).await,
+            Err(error) => Err(error),
+        };
+        let end = stored.boundary.clone();
+        let cursor = end.as_ref().map(|end| &end.cursor).or(self.progress.cursor.as_ref()).cloned();
+        // Keep the boundary, so that another worker opens the cluster if this one fails to.
+        self.commit(applier, drained, Progress { cursor, stored: Some(stored) }).await?;
+        match end {
+            Some(end) => self.report(&end).await,
+            None => Ok(()),
         }
-        while stored.next_row < stored.end_row {
-            self.transact(async |applier, progress| {
-                let changes = take_batch(applier, &mut stored).await?;
-                progress.stored = Some(stored.clone());
-                match stored.boundary {
-                    Some(_) => applier.apply(changes, Timestamp::MAX).await,
-                    None => Ok(()),
-                }
-            })
-            .await?;
-        }
-        // Open the cluster before clearing the progress, so that a worker that starts between the
-        // two steps still finds the boundary and opens it.
-        if let Some(end) = &stored.boundary {
-            self.report(end).await?;
-        }
-        self.transact(async |_, progress| {
-            let cursor = stored.boundary.map(|end| end.cursor).or(progress.cursor.take());
-            *progress = Progress { cursor, stored: None };
-            Ok(())
-        })
-        .await
-    }
-
-    /// Makes statements on the tables fail until the next [report](CopyWorker::report).
-    async fn close_cluster(&mut self) -> SqlResult<()> {
-        let subscription = &self.worker.subscription.name;
-        tracing::warn!(
-            subscription,
-            "applying a large transaction in parts: tables are unavailable"
-        );
-        let source = format!("a large transaction of subscription {subscription}");
-        self.client.propose(SlotEntry::CloseCopy { source }).await?;
-        // Only planning checks that the cluster is open, and other instances may not know yet.
-        let databases = with_ring(self.client.instance, |ring| ring.catalog.databases.clone())?;
-        for def in databases.iter().filter(|def| !databases.objects(def.id).tables.is_empty()) {
-            self.transact(async |applier, _| applier.invalidate_plans(def.id).await).await?;
-        }
-        Ok(())
     }
 
     /// Sends `request` to the source, and returns its response unless the worker is interrupted.
@@ -378,6 +270,7 @@ impl<'a> CopyWorker<'a> {
             if let Some(end) = batch.end {
                 return Ok(end);
             }
+            basalt_runtime::sometimes!("live copy: a transaction spans several batches");
             applier.flush().await?;
             source.read.part += 1;
             batch = self.next_batch(source).await?;
@@ -402,13 +295,23 @@ impl<'a> CopyWorker<'a> {
 
     /// Reports that all changes up to `end` are committed, and opens the cluster to clients if the
     /// copy is complete.
-    async fn report(&self, end: &Boundary) -> SqlResult<()> {
+    async fn report(&mut self, end: &Boundary) -> SqlResult<()> {
         let instance = self.client.instance;
         if end.is_consistent && with_ring(instance, |ring| ring.slots.restore.is_some())? {
             self.client.propose(SlotEntry::FinishRestore).await?;
             tracing::info!(
                 subscription = self.worker.subscription.name,
                 "the copy is open to clients"
+            );
+        }
+        let now = instance.borrow().env.now.mono;
+        if !end.is_consistent && now >= self.log_at {
+            self.log_at = now + LOG_INTERVAL;
+            tracing::info!(
+                subscription = self.worker.subscription.name,
+                copied_rows = end.copied_rows,
+                expected_rows = end.expected_rows.max(end.copied_rows),
+                "copying the existing rows: tables are unavailable"
             );
         }
         let (position, activity) =
@@ -421,22 +324,4 @@ impl<'a> CopyWorker<'a> {
     }
 }
 
-/// Deletes the rows of the first batch in `stored`, and returns its changes.
-async fn take_batch(applier: &mut Applier<'_>, stored: &mut StoredBatches) -> SqlResult<Bytes> {
-    let mut changes = Vec::new();
-    loop {
-        let missing = || SqlError::new(SqlState::DataCorrupted, "a stored batch is incomplete");
-        let value = applier.read_value(stored.next_row).await?.ok_or_else(missing)?;
-        let Chunk { bytes, is_last } = protocol::decode(value)?;
-        applier.write_value(stored.next_row, None)?;
-        stored.next_row += 1;
-        changes.extend_from_slice(&bytes);
-        if is_last {
-            return Ok(changes.into());
-        }
-    }
-}
-
 wire_struct!(Progress { cursor, stored });
-wire_struct!(StoredBatches { attempt, next_row, end_row, boundary });
-wire_struct!(Chunk { bytes, is_last });

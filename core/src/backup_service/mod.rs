@@ -6,12 +6,13 @@
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
 //! | the destination of one database | [`database`] |
 //! | either, when it accesses the store itself | [`delegation`] |
-//! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`] |
+//! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`], [`format3`] |
 
 pub mod applier;
 pub mod copy;
 pub mod database;
 pub mod delegation;
+pub mod format3;
 pub mod helpers;
 pub mod importer;
 pub mod live_copy;

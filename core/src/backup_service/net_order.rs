@@ -2,7 +2,8 @@
 //!
 //! A live copy gets only the net effect of its source's transactions, in which rows can take each
 //! other's unique keys, even in a cycle. A row whose key another update takes is therefore published
-//! as a delete and an insert, with all other updates of unique keys in between.
+//! as a delete and an insert, with the updates that take such keys in between. A rank stays in
+//! memory until the commit, so no other write gets one.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +22,13 @@ use crate::wait;
 const ROWS_PER_TURN: usize = 500;
 
 type UniqueKeys = Vec<(IndexId, Vec<u8>)>;
+
+/// The unique keys that an update gives up, and those that it takes instead.
+#[derive(Default)]
+struct KeyChanges {
+    released: UniqueKeys,
+    taken: UniqueKeys,
+}
 
 fn unique_keys(table: &TableDef, row: &[u8]) -> SqlResult<UniqueKeys> {
     let (row, mut keys) = (RowRef::new(&layout_of(table), row)?.datums()?, Vec::new());
@@ -41,24 +49,27 @@ pub async fn of_writes(
     table: &TableDef,
     writes: &[RowWrite],
 ) -> SqlResult<Vec<RowOrder>> {
-    // For each write, the keys that it gives up, or `None` unless it updates a unique key.
-    let (mut released, mut taken) = (Vec::with_capacity(writes.len()), BTreeSet::new());
+    let mut changes = Vec::with_capacity(writes.len());
+    let (mut all_released, mut all_taken) = (BTreeSet::new(), BTreeSet::new());
     for batch in writes.chunks(ROWS_PER_TURN) {
         let compare = |ExecContext { reader, .. }: &ExecContext<'_>| -> SqlResult<()> {
             for write in batch.iter().filter(|write| write.row.is_some()) {
-                reader.prefetch(table, Prefetch::Row(write.bucket, &write.key));
+                reader.prefetch(table, Prefetch::UnvalidatedRow(write.bucket, &write.key));
             }
             for RowWrite { bucket, key, row, .. } in batch {
-                let stored = row.as_ref().map(|_| reader.get(table, *bucket, key)).transpose()?;
+                // Validating the reads would take memory for every row of the transaction.
+                let read = |_| reader.get_unvalidated(table, *bucket, key);
+                let stored = row.as_ref().map(read).transpose()?;
                 let Some((old, new)) = stored.flatten().zip(row.as_ref()) else {
-                    released.push(None);
+                    changes.push(KeyChanges::default());
                     continue;
                 };
-                let (mut old, new) = (unique_keys(table, &old)?, unique_keys(table, new)?);
-                let is_changed = old != new;
-                taken.extend(new.iter().filter(|key| !old.contains(key)).cloned());
-                old.retain(|key| !new.contains(key));
-                released.push(is_changed.then_some(old));
+                let (old, new) = (unique_keys(table, &old)?, unique_keys(table, new)?);
+                let released = Vec::from_iter(old.iter().filter(|key| !new.contains(key)).cloned());
+                let taken = Vec::from_iter(new.into_iter().filter(|key| !old.contains(key)));
+                all_released.extend(released.iter().cloned());
+                all_taken.extend(taken.iter().cloned());
+                changes.push(KeyChanges { released, taken });
             }
             Ok(())
         };
@@ -66,12 +77,15 @@ pub async fn of_writes(
         wait::next_turn(executor.instance).await;
     }
     let rank = |number| Rank { number, is_move: false };
-    let order = |released: Option<UniqueKeys>| {
-        let ranked = match released?.iter().any(|key| taken.contains(key)) {
-            true => RankedWrite { last: rank(2), earlier: vec![(rank(0), None)] },
-            false => RankedWrite { last: rank(1), earlier: Vec::new() },
+    let order = |KeyChanges { released, taken }| {
+        let ranked = if released.iter().any(|key| all_taken.contains(key)) {
+            RankedWrite { last: rank(2), earlier: vec![(rank(0), None)] }
+        } else if taken.iter().any(|key| all_released.contains(key)) {
+            RankedWrite { last: rank(1), earlier: Vec::new() }
+        } else {
+            return RowOrder::Independent;
         };
-        Some(RowOrder::Ranked(ranked.into()))
+        RowOrder::Ranked(ranked.into())
     };
-    Ok(released.into_iter().map(|released| order(released).unwrap_or_default()).collect())
+    Ok(changes.into_iter().map(order).collect())
 }

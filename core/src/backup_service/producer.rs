@@ -275,6 +275,10 @@ impl Producer {
     /// Writes the messages of one batch, and returns whether it has caught up with the feed.
     async fn fill(&mut self, instance: &InstanceHandle) -> SqlResult<bool> {
         let (limit, deadline) = (batch_bytes(), instance.borrow().env.now.mono + FILL_TIME);
+        // A live copy commits only where a batch ends between two transactions, and would otherwise
+        // apply a whole backlog as one. A batch therefore ends at a commit if it is nearly full, or
+        // if it completes a transaction of the previous one.
+        let enough = if self.open_group.is_some() { 0 } else { limit - limit / 8 };
         if let Some(stamp) = self.open_group {
             self.send(&Message::Transaction(stamp));
         }
@@ -297,7 +301,8 @@ impl Producer {
                 FeedEvent::Truncate(..) => return Err(SqlError::internal("unexpected feed event")),
                 FeedEvent::Commit(_) => {
                     self.cursor.stamp = self.open_group.take().unwrap_or(self.cursor.stamp);
-                    if has_schema_change || instance.borrow().env.now.mono >= deadline {
+                    let is_late = instance.borrow().env.now.mono >= deadline;
+                    if has_schema_change || is_late || self.out.len() >= enough {
                         return Ok(false);
                     }
                 }

@@ -28,7 +28,8 @@ pub struct Rows {
     pub shape: Shape,
     /// The buckets over which the source distributes the table.
     pub buckets: TierBuckets,
-    /// Whether the rows are the initial contents of storage that their transaction has created.
+    /// Whether the rows are the initial contents of storage that their transaction has created. Only
+    /// release 0.2 applies them differently.
     pub is_fill: bool,
     pub rows: Vec<Row>,
 }

@@ -15,7 +15,6 @@ use basalt_catalog::ddl::restore::RestoreRequest;
 use basalt_catalog::ddl::{
     CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
 };
-use basalt_catalog::roles::ADMIN;
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::{Change, Draft, Resolution};
 use basalt_cluster::draft_registry::DraftEntry;
@@ -276,13 +275,6 @@ fn lasting_database(owners: Owners<'_>) -> SqlResult<DatabaseId> {
     Ok(catalog.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id))
 }
 
-/// Gives the tables of `database` new versions in a transaction that has no draft yet. Once it has
-/// committed, every statement on them must be planned again.
-pub async fn invalidate_plans(owners: Owners<'_>, database: DatabaseId) -> SqlResult<()> {
-    let request = Box::new(DdlRequest::Replication(Box::new(ReplicationRequest::FenceWrites)));
-    apply_without_session(owners, database, Change::Schema { requester: ADMIN, request }).await
-}
-
 /// Adds `change`, which needs no work on existing rows, to the draft of the transaction. If there
 /// is none, opens one in `database`.
 async fn apply_without_session(
@@ -305,9 +297,6 @@ async fn apply_without_session(
         })??;
         if resolution.effect.is_none() {
             return Ok(());
-        }
-        if matches!(change, Change::Schema { .. }) {
-            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::Redefine);
         }
         locks.retain(|(table, mode)| held.get(&table.id) < Some(mode));
         match shortage {

@@ -1,9 +1,26 @@
 //! Tests of live copies, which relay the connections of one cluster to another.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
+use basalt_backup::protocol::{self, Boundary};
+use basalt_base::format::{FormatRange, FormatVersion};
+use basalt_base::{SqlResult, Timestamp, wire_struct};
+use basalt_cluster::slots::SlotEntry;
+use basalt_core::StreamMessage;
+use basalt_core::internals::state::InstanceHandle;
+use basalt_core::internals::{Applier, Row, Rows, Shape, SlotClient};
+use basalt_exec::key_encoding;
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_plugin_abi::protocol::{Reply, decode, encode};
+use basalt_session::Interrupt;
+use basalt_types::Datum;
 
+use super::concurrent_indexes::FUNCTIONS;
 use super::distributed::{bucket_of, move_bucket, replica_sets};
+use super::large_transactions::use_little_memory;
+use super::upgrades::{finalize, restart_with};
+use super::world::cluster_of;
 use super::*;
 
 const CONN: ConnId = ConnId(7);
@@ -120,6 +137,32 @@ impl Pair {
             self.step();
         }
         assert!(!self.source.received(0, CONN, "ERROR"), "{:?}", self.source.response(0, CONN));
+    }
+
+    /// Runs `task` on the first instance of the copy, and returns its result.
+    fn run_in_copy<T: 'static>(
+        &mut self,
+        task: impl AsyncFnOnce(InstanceHandle) -> SqlResult<T> + 'static,
+    ) -> T {
+        let instance = self.copy.nodes[0].instance.as_ref().unwrap().state().clone();
+        let (result, spawner) = (Rc::new(Cell::new(None)), instance.borrow().env.spawner.clone());
+        let shared = result.clone();
+        spawner.spawn(async move { shared.set(Some(task(instance).await)) });
+        (0..1_000).for_each(|_| self.step());
+        result.take().expect("the task should have ended").unwrap()
+    }
+
+    /// Makes the source unreachable, and restarts all instances of the copy.
+    fn lose_source_and_restart_copy(&mut self) {
+        self.is_source_lost = true;
+        self.links.clear();
+        for at in 0..self.copy.nodes.len() {
+            self.copy.kill(at);
+            self.copy.nodes[at].network_requests.clear();
+            self.copy.start(at);
+        }
+        self.copy.run(Duration::from_secs(3));
+        self.copy.connect(0, CONN);
     }
 
     /// Returns the percentages of the busiest instances since the last call: in the metered work of
@@ -269,49 +312,214 @@ fn rows_take_a_detour_if_the_instances_of_the_source_cannot_be_reached() {
     assert!(pair.links.is_empty(), "connections outlast their subscription");
 }
 
-#[test]
-fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_then_lost() {
-    let (mut source, mut copy) = (replica_sets(2), World::new());
-    let create = "create table m (id int primary key, v int, pad text)";
-    let insert = "insert into m select g, 0, repeat('x', 8000) from generate_series(1, 700) g";
+const TOTAL: &str = "select 'total=' || sum(v) || '.' from m";
+
+/// Returns the statement that fills `table` with 60% of the memory of `sets` small replica sets.
+fn load(table: &str, v: u32, sets: u8) -> String {
+    let rows = format!("generate_series(1, 2400 * {sets}) g");
+    format!("insert into {table} select g, {v}, repeat('x', 2000), g from {rows}")
+}
+
+/// Returns a source with the loaded table `m`, and its complete copy in `copy`, which has `sets`
+/// replica sets with little memory.
+fn pair_with_small_copy(source_sets: usize, mut copy: World, sets: u8) -> Pair {
+    let mut source = replica_sets(source_sets);
+    let create =
+        "create table other (id int primary key, v int, pad text, u int) distributed by (id);
+                  create table m (id int primary key, v int, pad text, u int, unique (id, u))
+                  distributed by (id)";
     source.connect(0, CONN);
-    source.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), (PUBLISH, "CREATE")]);
-    copy.add_with(|config| {
-        config.limits.statement_memory = 4 << 20;
-        config.limits.cold = ColdLimits::for_memory(16 << 20);
-    });
-    copy.run(Duration::from_secs(2));
     copy.connect(0, CONN);
     let mut pair = Pair::new(source, copy);
-    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
-    let total = "select 'total=' || sum(v) || '.' from m having count(*) = 700";
-    pair.wait_for(total, "ERROR", "total=0.");
-
-    let change = "update m set v = 1; alter table m add note text; update m set v = 2 where id = 1";
-    pair.copy.nodes[0].write_time = 20 * MS;
-    pair.source.expect(0, CONN, &[(change, "UPDATE 1Z")]);
-    pair.wait_for(total, "total=0.", "57P03");
-    let stored_version =
-        |pair: &Pair| pair.copy.state(0, |s| s.replicas.shard.as_ref().unwrap().applied.0);
-    let closed_at = stored_version(&pair);
-    while stored_version(&pair) < closed_at + 8 {
-        pair.step();
+    for sql in ["drop table account", create, &load("m", 0, sets), PUBLISH] {
+        pair.change_source(sql);
     }
-    let response = pair.ask_copy(total);
-    assert!(response.contains("57P03"), "the copy should not have finished: {response}");
-    pair.copy.nodes[0].write_time = MS / 5;
-    pair.is_source_lost = true;
-    pair.links.clear();
-    pair.copy.kill(0);
-    pair.copy.start(0);
-    pair.copy.run(Duration::from_millis(500));
-    pair.copy.connect(0, CONN);
-    pair.wait_for(total, "57P03", "total=701.");
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(TOTAL, "ERROR", "total=0.");
+    pair
+}
 
+#[test]
+fn copy_stays_open_during_transactions_that_have_no_room_beside_the_old_rows() {
+    for (source_sets, sets) in [(1, 1), (2, 3)] {
+        let mut pair =
+            pair_with_small_copy(source_sets, cluster_of(sets, 1, use_little_memory), sets);
+        // With a slot, the copy compares each row with the stored one, and records its rewrites.
+        let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
+        assert!(pair.ask_copy(slot).contains("SELECT 1"));
+        let swap = "alter table m rename to was; alter table other rename to m;
+                    alter table was rename to other";
+        let changes = [
+            "update m set v = 1, u = -u; alter table m add note text".to_owned(),
+            "alter table m alter v type bigint using 2, drop note".to_owned(),
+            format!("delete from m; {}; {swap}", load("other", 3, sets)),
+            format!("drop table m; {}; alter table other rename to m", load("other", 4, sets)),
+        ];
+        let total = |v: u32| format!("total={}.", v * 2_400 * u32::from(sets));
+        for (v, change) in (0..).zip(changes) {
+            pair.change_source(&change);
+            pair.wait_for(TOTAL, &total(v), &total(v + 1));
+        }
+        pair.change_source(FUNCTIONS);
+        pair.change_source("create index by_call on m (stored(id))");
+        let built = "select 'n' || count(*) from pg_class where relname = 'by_call'";
+        pair.wait_for(built, "n0", "n1");
+        let search = "select 'n' || count(*) from m where stored(id) between -10 and -1";
+        assert!(pair.ask_copy(search).contains("n10"));
+        let errors = "select 'errors=' || apply_error_count || '.' from pg_stat_subscription_stats";
+        assert!(pair.ask_copy(errors).contains("errors=0."));
+        pair.copy.check_stores();
+    }
+}
+
+#[test]
+fn copy_that_crashes_and_loses_its_source_has_all_of_a_large_transaction_or_nothing() {
+    let has_spilled: fn(&State) -> bool = |state| state.transactions.has_spilled_writes();
+    let is_decided: fn(&State) -> bool = |state| {
+        let is_durable = state.replicas.last_uncommitted_index().is_none();
+        is_durable && state.replicas.shard.as_ref().unwrap().store.has_unapplied_writes()
+    };
+    for sets in [1, 3] {
+        let mut pair = pair_with_small_copy(2, cluster_of(sets, 1, use_little_memory), sets);
+        pair.source.query(0, CONN, "update m set v = 1");
+        pair.source.run(Duration::from_secs(3));
+        let updated = format!("total={}.", 2_400 * u32::from(sets));
+        pair.copy.nodes[0].write_time = 5 * MS;
+        for (is_due, total) in [(has_spilled, "total=0."), (is_decided, &*updated)] {
+            pair.is_source_lost = false;
+            let deadline = pair.copy.now + 60_000 * MS;
+            while !pair.copy.state(0, is_due) {
+                assert!(pair.copy.now < deadline);
+                pair.step();
+            }
+            pair.lose_source_and_restart_copy();
+            pair.wait_for(TOTAL, "ERROR", total);
+        }
+        pair.copy.check_stores();
+    }
+}
+
+#[test]
+fn copy_in_format_3_waits_for_its_finalization_if_the_new_rows_do_not_fit() {
+    let mut copy = World::new();
+    copy.add_with(|config| {
+        (config.formats.newest, config.limits.buckets) = (FormatVersion(3), 30);
+        use_little_memory(&mut config.limits);
+    });
+    copy.run(Duration::from_secs(2));
+    restart_with(&mut copy, 0, FormatRange::RELEASE);
+    let mut pair = pair_with_small_copy(1, copy, 1);
+    pair.change_source("update m set v = 1");
+    pair.wait_for(
+        "select last_error from pg_stat_subscription_stats",
+        "SELECT 1",
+        "upgrade finalize",
+    );
+    assert!(pair.ask_copy(TOTAL).contains("total=0."));
+    finalize(&mut pair.copy).unwrap();
+    pair.wait_for(TOTAL, "total=0.", "total=2400.");
+}
+
+/// The progress row of release 0.2.
+struct OldProgress {
+    cursor: Option<Bytes>,
+    stored: Option<OldBatches>,
+}
+
+struct OldBatches {
+    attempt: u64,
+    next_row: i32,
+    end_row: i32,
+    boundary: Option<Boundary>,
+}
+
+struct OldChunk {
+    bytes: Bytes,
+    is_last: bool,
+}
+
+wire_struct!(OldProgress { cursor, stored });
+wire_struct!(OldBatches { attempt, next_row, end_row, boundary });
+wire_struct!(OldChunk { bytes, is_last });
+
+fn progress_owner(instance: &InstanceHandle) -> String {
+    let catalog = instance.borrow().replicas.ring.as_ref().unwrap().state.catalog.clone();
+    let oid = catalog.databases.subscriptions().next().unwrap().oid;
+    format!("subscription {oid}")
+}
+
+/// Stores a batch that deletes the account 1 in the progress table, as release 0.2 did. If the
+/// transaction `is_complete`, also closes the cluster.
+async fn store_as_release_0_2(instance: InstanceHandle, is_complete: bool) -> SqlResult<()> {
+    let catalog = instance.borrow().replicas.ring.as_ref().unwrap().state.catalog.clone();
+    let table = catalog.tables.iter().find(|table| table.name == "account").unwrap();
+    let key = key_encoding::primary_key(table, &[Datum::Int4(1)])?.into();
+    let rows = vec![Row { bucket: bucket_of(1), key, is_delete: true, values: Bytes::new() }];
+    let (shape, buckets) = (Shape::of(table), table.buckets());
+    let message =
+        StreamMessage::Rows(Rows { table: table.id, shape, buckets, is_fill: false, rows });
+    let mut last = basalt_base::format::encode(&message);
+    let first = last.split_to(10);
+
+    let (owner, interrupt) = (progress_owner(&instance), &Interrupt::default());
+    let mut applier = Applier::begin(&instance, interrupt, &owner);
+    let OldProgress { cursor, .. } = protocol::decode(applier.position().await?.unwrap())?;
+    applier.write_value(5, Some(&protocol::encode(&OldChunk { bytes: first, is_last: false })))?;
+    applier.write_value(6, Some(&protocol::encode(&OldChunk { bytes: last, is_last: true })))?;
+    let boundary = is_complete.then(|| Boundary {
+        cursor: cursor.clone().unwrap(),
+        stamp: Timestamp(0),
+        is_consistent: true,
+        is_current: false,
+        copied_rows: 0,
+        expected_rows: 0,
+        clock_errors: Vec::new(),
+    });
+    let stored = Some(OldBatches { attempt: 1, next_row: 5, end_row: 7, boundary });
+    applier.commit(&protocol::encode(&OldProgress { cursor, stored })).await?;
+    if is_complete {
+        let client = SlotClient { instance: &instance, pid: 0, interrupt };
+        client.propose(SlotEntry::CloseCopy { source: "a transaction".into() }).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn batches_that_release_0_2_has_stored_are_applied_without_the_source_or_discarded() {
+    let mut pair = pair_of([1, 2], &[CREATE_GLOBAL]);
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+    for (is_complete, sum) in [(false, "sum=100000,0."), (true, "sum=99900,0.")] {
+        pair.lose_source_and_restart_copy();
+        pair.run_in_copy(async move |instance| store_as_release_0_2(instance, is_complete).await);
+        pair.lose_source_and_restart_copy();
+        pair.wait_for(BALANCES, "57P03", sum);
+        let rows = pair.run_in_copy(async |instance| {
+            let (owner, interrupt) = (progress_owner(&instance), &Interrupt::default());
+            let applier = Applier::begin(&instance, interrupt, &owner);
+            let rows = [applier.read_value(5).await?, applier.read_value(6).await?];
+            applier.roll_back();
+            Ok(rows)
+        });
+        assert_eq!(rows, [None, None]);
+    }
     pair.is_source_lost = false;
-    pair.source.expect(0, CONN, &[("update m set v = 2, note = 'x' where id = 2", "UPDATE 1")]);
-    pair.wait_for(total, "total=701.", "total=702.");
-    pair.copy.check_stores();
+    pair.change_source("update g set v = 1");
+    pair.wait_for(BALANCES, "sum=99900,0.", "sum=99900,1.");
+}
+
+#[test]
+fn backlog_is_not_applied_as_one_transaction() {
+    let mut pair = pair_of([1, 1], &["create table m (v int, pad text); insert into m values (0)"]);
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(TOTAL, "ERROR", "total=0.");
+    let insert = ("insert into m values (1, repeat('x', 300000))", "INSERT 0 1");
+    pair.source.expect(0, CONN, &[insert; 20]);
+    let mut totals = BTreeSet::new();
+    while !totals.iter().any(|total: &String| total.contains("total=20.")) {
+        totals.insert(pair.ask_copy(TOTAL));
+    }
+    assert!(totals.len() > 4, "{totals:?}");
 }
 
 #[test]
@@ -343,7 +551,7 @@ fn subscription_finds_a_publication_that_its_publisher_has_yet_to_receive() {
 fn slot_of_a_copy_releases_unique_keys_before_other_rows_take_them() {
     let (mut source, mut copy) = (replica_sets(1), World::new());
     let create = "create table m (id int primary key, u int unique)";
-    let insert = "insert into m values (1, 1), (2, 2), (3, 3)";
+    let insert = "insert into m values (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)";
     source.connect(0, CONN);
     source.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), (PUBLISH, "CREATE")]);
     copy.add(1);
@@ -352,17 +560,18 @@ fn slot_of_a_copy_releases_unique_keys_before_other_rows_take_them() {
     let mut pair = Pair::new(source, copy);
     assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
     let total = "select 'total=' || sum(u) || '.' from m";
-    pair.wait_for(total, "ERROR", "total=6.");
+    pair.wait_for(total, "ERROR", "total=15.");
     let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
     assert!(pair.ask_copy(slot).contains("SELECT 1"));
-    let change = "update m set u = case id when 3 then 9 else 3 - u end; truncate account";
+    // The rows 1 and 2 swap their keys, row 4 takes that of row 3, and row 5 is independent.
+    let change = "update m set u = (array[2, 1, 9, 3, 8])[id]; truncate account";
     pair.source.expect(0, CONN, &[(change, "TRUNCATE")]);
-    pair.wait_for(total, "total=6.", "total=12.");
+    pair.wait_for(total, "total=15.", "total=23.");
     let kinds = pair.ask_copy(
         "select '<' || string_agg(substring(data from ': (.)'), '') || '>'
          from pg_logical_slot_get_changes('s', null, null) where data like 'table%'",
     );
-    assert!(kinds.contains("<TDDUII>"), "{kinds}");
+    assert!(kinds.contains("<TUDDDUIII>"), "{kinds}");
 }
 
 #[test]

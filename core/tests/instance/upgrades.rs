@@ -12,7 +12,7 @@ const NEW: FormatRange = FormatRange { oldest: OLD.oldest, newest: FormatVersion
 const CURRENT: u8 = FormatVersion::CURRENT.0;
 const TRIAL: u8 = CURRENT + 1;
 
-fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
+pub(super) fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
     world.kill(at);
     world.nodes[at].config.formats = formats;
     world.start(at);
@@ -41,7 +41,7 @@ pub(super) fn command_reply(world: &mut World) -> Body {
     world.operator_replies.pop().expect("a reply")
 }
 
-fn finalize(world: &mut World) -> Result<String, String> {
+pub(super) fn finalize(world: &mut World) -> Result<String, String> {
     match command(world, 0, Body::FinalizeUpgrade { request: 1 }) {
         Body::CommandReply { outcome, .. } => outcome.map_err(|error| error.message),
         other => panic!("{other:?}"),

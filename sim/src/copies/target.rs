@@ -28,6 +28,11 @@ impl Target {
         let (factor, sets) =
             if rng.below(4) == 0 { (DCS, rng.range(1, 2)) } else { (1, rng.range(1, 3)) };
         let mut cluster = Cluster::new(rng.next_u64(), buckets, factor as u8);
+        if rng.below(2) == 0 {
+            // Transactions of a few rows then spill, and their writes wait on disk for the commit.
+            let limits = &mut cluster.limits;
+            (limits.spill_from, limits.entry_rows, limits.cold.defer_at) = (2 << 10, 8, 0);
+        }
         cluster.grow_to(factor);
         cluster.run_for(3 * SECOND_NS)?;
         let instances = factor * sets as u16;

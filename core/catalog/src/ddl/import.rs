@@ -288,8 +288,8 @@ impl Resolver<'_> {
         })
     }
 
-    /// Returns the table whose first row records how far the source's stream has been applied. A
-    /// live copy also stores large transactions in it until they are applied, so its table is cold.
+    /// Returns the table whose first row records how far the source's stream has been applied. That
+    /// of a live copy is cold, because release 0.2 also stores large transactions in it.
     fn progress_table(&self, is_live_copy: bool) -> SqlResult<TableRef> {
         let columns = progress_columns();
         Ok(Arc::new(TableDef {
