@@ -8,7 +8,8 @@ use basalt_core::base::{BucketId, DatabaseId, GroupId};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::message::{
-    Body, FollowerRequest, OutcomeNotice, Request, RequestKind, ShardRequest,
+    Body, ExecutionMode, FollowerRequest, ForwardedRequest, OutcomeNotice, Request, RequestKind,
+    ShardRequest,
 };
 use basalt_core::plugin::PluginRequest;
 use basalt_core::runtime::Now;
@@ -148,11 +149,11 @@ impl Basalt {
 /// Returns the protocol step that a request performs, or `None` if no step fault aims at it.
 fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     use ShardRequest::*;
+    let runs_routine =
+        |request: &ForwardedRequest| matches!(request.mode, ExecutionMode::Routine { .. });
     let request = match kind {
-        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. } => {
-            return Some(ProtocolStep::Statement);
-        }
-        RequestKind::Write { request, .. } if matches!(**request, RequestKind::Call { .. }) => {
+        RequestKind::Execute(_) => return Some(ProtocolStep::Statement),
+        RequestKind::Write { .. } if kind.forwarded().is_some_and(runs_routine) => {
             return Some(ProtocolStep::Statement);
         }
         RequestKind::Plugin(request) if matches!(**request, PluginRequest::Call(_)) => {

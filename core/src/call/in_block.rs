@@ -38,7 +38,7 @@ use bytes::Bytes;
 use super::routed_statement::{self, Output, RoutedResult};
 use super::work::run_as_statement;
 use crate::engine::InstanceEngine;
-use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::message::ResponseKind;
 use crate::query::forward::forwarded_session::ResolvedStatement;
 use crate::rpc::client::call_leader_interruptible;
 use crate::state::{InstanceHandle, State};
@@ -118,17 +118,16 @@ pub(super) async fn send(
     let (done, catalog) = (transaction.completed_statements(), first_catalog(transaction));
     transaction.begin_reads();
     transaction.next_attempt();
-    let Some(statement) = routed_statement::describe(instance, group, call) else {
-        return Ok(None);
-    };
     let arguments = encode(&BlockRequest {
         arguments: arguments.to_vec(),
         catalog: catalog.as_ref().map(|catalog| catalog.version),
         unlocked_sequences: transaction.unlocked_sequences.borrow().clone(),
     });
+    let Some(request) = routed_statement::describe(instance, group, call, arguments) else {
+        return Ok(None);
+    };
     transaction.record_request(group);
     let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
-    let request = RequestKind::Call { group, statement, arguments };
     let outcome = call_leader_interruptible(instance, group, request, deadline, call.interrupt);
     let response = match outcome.await {
         Some(RpcOutcome::Response(ResponseKind::Payload(response))) => decode(response).ok(),
@@ -169,14 +168,14 @@ pub(super) async fn send(
 /// [`BlockRequest`].
 pub async fn serve(
     instance: &InstanceHandle,
-    statement: &ForwardedStatement,
+    statement: ResolvedStatement,
     request: Bytes,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let served = async {
         let BlockRequest { arguments, catalog, unlocked_sequences } = decode(request)?;
-        let ResolvedStatement { context, prepared, params } =
-            routed_statement::resolve_routed(instance, statement, &arguments, interrupt).await?;
+        let ResolvedStatement { context, prepared, params } = statement;
+        routed_statement::check_runnable(instance, &prepared, &arguments)?;
         let values = if prepared.procedural.is_some() { &params } else { &arguments };
         let engine = InstanceEngine::new(instance.clone());
         RoutineContext::run(&engine, interrupt, Rc::unwrap_or_clone(context), |routine_context| {

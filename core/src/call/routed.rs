@@ -31,12 +31,12 @@ use bytes::Bytes;
 
 use super::in_block;
 use super::routed_statement::{
-    RoutedResult, accept, accept_error, delegation_key, describe, loses_severity, needs_session,
-    resolve_routed, run,
+    RoutedResult, accept, accept_error, check_runnable, delegation_key, describe, loses_severity,
+    needs_session, run,
 };
 use crate::engine::InstanceEngine;
 use crate::errors::{no_leader, outcome_unknown};
-use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::message::ResponseKind;
 use crate::query::distributed::deferred_fk;
 use crate::query::forward::forwarded_session::ResolvedStatement;
 use crate::query::state::delegation::{ARGUMENTS_MAX, Predictor};
@@ -220,9 +220,9 @@ pub async fn send(
         if instance.borrow().env.now.mono >= deadline {
             return Err(no_leader(group));
         }
-        let Some(statement) = describe(instance, group, call) else { return Ok(None) };
-        let request =
-            RequestKind::Call { group, statement, arguments: encode(&arguments.to_vec()) };
+        let Some(request) = describe(instance, group, call, encode(&arguments.to_vec())) else {
+            return Ok(None);
+        };
         match forwarded_write::call(instance, group, request, deadline, call.interrupt).await {
             Some(RpcOutcome::Response(ResponseKind::Payload(result))) => {
                 let result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
@@ -245,15 +245,15 @@ pub async fn send(
 /// Runs `statement` for another instance, as the write `id`. `arguments` are those of a `CALL`.
 pub async fn serve(
     instance: &InstanceHandle,
-    statement: &ForwardedStatement,
+    statement: ResolvedStatement,
     arguments: Bytes,
     id: WriteId,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let served = async {
         let arguments: Vec<Datum> = decode(arguments)?;
-        let ResolvedStatement { context, prepared, params } =
-            resolve_routed(instance, statement, &arguments, interrupt).await?;
+        let ResolvedStatement { context, prepared, params } = statement;
+        check_runnable(instance, &prepared, &arguments)?;
         let values = if prepared.procedural.is_some() { &params } else { &arguments };
         let engine = InstanceEngine::new(instance.clone());
         RoutineContext::run(&engine, interrupt, Rc::unwrap_or_clone(context), |routine_context| {

@@ -10,16 +10,15 @@ use basalt_plan::{Plan, Prepared};
 use basalt_plugin_runtime as plugin;
 use basalt_routine::{RoutineContext, is_fatal};
 use basalt_session::follower_reads::ReadPreference;
-use basalt_session::{Call, Interrupt, Notice, SessionSequences, Tag, runner};
+use basalt_session::{Call, Notice, SessionSequences, Tag, runner};
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
+use bytes::Bytes;
 
 use super::body;
 use crate::engine::plugins;
-use crate::message::ForwardedStatement;
+use crate::message::{ExecutionMode, ForwardedRequest, RequestKind};
 use crate::query::forward;
-use crate::query::forward::forwarded_session::{ResolvedStatement, resolve};
-use crate::query::planning::specialize;
 use crate::query::state::delegation::StatementKey;
 use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
@@ -133,15 +132,18 @@ pub(super) fn needs_session(routine_context: &RoutineContext<'_>) -> bool {
         || routine_context.notices.iter().any(loses_severity)
 }
 
-/// Returns `call` as a request to the leader of `group`, or `None` if it cannot be forwarded.
+/// Returns `call` as a request to the leader of `group` that has the encoded `arguments`, or `None`
+/// if it cannot be forwarded.
 pub(super) fn describe(
     instance: &InstanceHandle,
     group: GroupId,
     call: &Call<'_>,
-) -> Option<ForwardedStatement> {
-    let statement = forward::describe(instance, group, call, &SideEffects::default()).ok()?;
-    let sequences = Some(call.context.sequences.borrow().clone());
-    Some(ForwardedStatement { sequences, ..statement })
+    arguments: Bytes,
+) -> Option<RequestKind> {
+    let mut statement = forward::describe(instance, group, call, &SideEffects::default()).ok()?;
+    statement.sequences = Some(call.context.sequences.borrow().clone());
+    let mode = ExecutionMode::Routine { arguments };
+    Some(RequestKind::Execute(ForwardedRequest::new(group, statement, mode)))
 }
 
 /// Applies a leader's `result` of `call` to its session, and returns the result of
@@ -183,20 +185,16 @@ pub(super) fn accept_error(
     Err(cause.filter(|_| error.state == SqlState::QueryCanceled).unwrap_or(error))
 }
 
-/// Plans the routed `statement`. `arguments` are those of a `CALL`.
+/// Checks that this instance can run the routed statement `prepared`. `arguments` are those of a
+/// `CALL`.
 ///
 /// # Errors
-/// Those of [`resolve`], or [`SqlError::bucket_not_owned`] if this instance cannot run it.
-pub(super) async fn resolve_routed(
+/// [`SqlError::bucket_not_owned`] if it cannot.
+pub(super) fn check_runnable(
     instance: &InstanceHandle,
-    statement: &ForwardedStatement,
+    prepared: &Prepared,
     arguments: &[Datum],
-    interrupt: &Interrupt,
-) -> SqlResult<ResolvedStatement> {
-    let ResolvedStatement { context, prepared, params } =
-        resolve(instance, statement, interrupt).await?;
-    let better = specialize(instance, &context, &prepared, &params, interrupt).await;
-    let prepared = better.unwrap_or(prepared);
+) -> SqlResult<()> {
     let can_run = match &prepared.plan {
         Plan::Call(plan) => {
             plan.procedure.inputs().count() == arguments.len()
@@ -206,12 +204,9 @@ pub(super) async fn resolve_routed(
                         &plan.procedure,
                     ))
         }
-        _ => prepared.procedural.is_some() && command_of(&prepared).is_some(),
+        _ => prepared.procedural.is_some() && command_of(prepared).is_some(),
     };
-    if !can_run {
-        return Err(SqlError::bucket_not_owned());
-    }
-    Ok(ResolvedStatement { context, prepared, params })
+    can_run.then_some(()).ok_or_else(SqlError::bucket_not_owned)
 }
 
 /// Runs the routed statement `prepared` in the transaction of `routine_context`. `values` are the

@@ -16,14 +16,13 @@ use std::rc::Rc;
 use basalt_runtime::{Completion, Lane, PeerAddr};
 use basalt_session::{Interrupt, InterruptReason};
 
-use super::{accepts_statements, dispatch};
+use super::{dispatch, statements};
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind};
 use crate::monitor::activity::is_large_report;
 use crate::query::forward::guest_statement::{self, Progress};
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
 use crate::transport::inflight_requests::{self, InflightKey};
-use crate::txn::commit::forwarded_write::reject_outdated_write;
 use crate::wait::{boxed, with_background};
 
 /// The number of arrivals for which the queue keeps room between turns.
@@ -32,9 +31,12 @@ const QUEUE_CAPACITY_KEPT: usize = 256;
 /// Starts the oldest request that has arrived. Returns `false` if there is none.
 pub fn start_next(instance: &InstanceHandle) -> bool {
     let Some((from, request)) = next_arrival(&mut instance.borrow_mut()) else { return false };
-    let is_admitted =
-        !starts_statement(&request.kind) || instance.borrow().env.scheduler.try_admit(0);
-    let progress = if is_admitted { start_statement(instance, &request.kind) } else { None };
+    // A client's statement is admitted like that of a local session.
+    let forwarded = request.kind.forwarded();
+    let is_admitted = forwarded.is_none() || instance.borrow().env.scheduler.try_admit(0);
+    let progress = forwarded
+        .filter(|_| is_admitted)
+        .and_then(|forwarded| statements::try_start(instance, forwarded, request.kind.write_id()));
     let state = &mut *instance.borrow_mut();
     match progress {
         Some(Progress::Ended(kind)) => {
@@ -68,7 +70,7 @@ pub fn spawn_request(
     request: Request,
 ) {
     let call = IncomingCall::register(instance, state, from, request.id);
-    let is_admitted = !starts_statement(&request.kind);
+    let is_admitted = request.kind.forwarded().is_none();
     state.env.spawner.spawn(handle_request(call, request.kind, is_admitted));
 }
 
@@ -78,35 +80,6 @@ fn next_arrival(state: &mut State) -> Option<(PeerAddr, Request)> {
         state.rpc.arrived.shrink_to(QUEUE_CAPACITY_KEPT);
     }
     state.rpc.arrived.pop_front()
-}
-
-/// Returns whether `kind` is a client's statement, which is admitted like that of a local session.
-fn starts_statement(kind: &RequestKind) -> bool {
-    match kind {
-        RequestKind::Write { request, .. } => starts_statement(request),
-        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. } => {
-            true
-        }
-        _ => false,
-    }
-}
-
-/// Starts the statement that `kind` forwards, if [`dispatch`] would start it without waiting.
-/// Otherwise returns `None`, and leaves any refusal to that function.
-fn start_statement(instance: &InstanceHandle, kind: &RequestKind) -> Option<Progress> {
-    let (write_id, kind) = match kind {
-        RequestKind::Write { id, request, .. } => (Some(*id), &**request),
-        kind => (None, kind),
-    };
-    let RequestKind::Statement { group, statement } = kind else { return None };
-    let is_outdated = |id| reject_outdated_write(&instance.borrow().replicas, id).is_some();
-    if !accepts_statements(instance, *group)
-        || write_id.is_some_and(is_outdated)
-        || basalt_runtime::buggify!("serve: a statement starts in a task")
-    {
-        return None;
-    }
-    guest_statement::try_start(instance, statement, write_id)
 }
 
 /// A request that a task executes. Its caller gets keepalives, and can interrupt it.

@@ -4,6 +4,7 @@ mod feed;
 mod follower;
 pub mod incoming;
 mod shard;
+mod statements;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -24,7 +25,6 @@ use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::membership::resignation;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::monitor::signals;
-use crate::query::forward::guest_statement;
 use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
@@ -56,35 +56,12 @@ pub async fn dispatch(
         kind => (None, kind),
     };
     match kind {
-        RequestKind::Statement { group, statement } if statement.follower.is_some() => {
-            if !instance.borrow().follows_group(group) {
-                return ResponseKind::NotLeader(None);
-            }
-            boxed(|| guest_statement::run(instance, &statement, None, interrupt)).await
+        RequestKind::Execute(request) if !statements::accepts(&instance.borrow(), &request) => {
+            not_leader(instance, request.group)
         }
-        RequestKind::Statement { group, statement } => {
-            if !accepts_statements(instance, group) {
-                return not_leader(instance, group);
-            }
-            boxed(|| guest_statement::run(instance, &statement, write_id, interrupt)).await
+        RequestKind::Execute(request) => {
+            boxed(|| statements::serve(instance, &request, write_id, interrupt)).await
         }
-        RequestKind::Batch { group, batch } => {
-            if !instance.borrow().serves_group(group) || !instance.borrow().replicas.caught_up {
-                return not_leader(instance, group);
-            }
-            boxed(|| crate::engine::batch::serve(instance, &batch, interrupt)).await
-        }
-        RequestKind::Call { group, statement, arguments } => match write_id {
-            Some(id) if instance.borrow().serves_group(group) => {
-                boxed(|| crate::call::routed::serve(instance, &statement, arguments, id, interrupt))
-                    .await
-            }
-            None if instance.borrow().serves_group(group) && statement.transaction.is_some() => {
-                boxed(|| crate::call::in_block::serve(instance, &statement, arguments, interrupt))
-                    .await
-            }
-            _ => not_leader(instance, group),
-        },
         RequestKind::Plugin(request) => {
             boxed(|| crate::engine::plugins::handle(instance, *request, interrupt)).await
         }
@@ -259,13 +236,6 @@ pub async fn dispatch(
             boxed(|| signals::receive(instance, pid, &signal, interrupt)).await
         }
     }
-}
-
-/// Returns whether this instance executes the statements that are forwarded to the leader of `group`.
-fn accepts_statements(instance: &InstanceHandle, group: GroupId) -> bool {
-    is_leader_of(instance, group)
-        && instance.borrow().replicas.caught_up
-        && !basalt_runtime::buggify!("serve: spurious NotLeader response")
 }
 
 fn is_leader_of(instance: &InstanceHandle, group: GroupId) -> bool {

@@ -33,8 +33,12 @@ use basalt_types::Datum;
 
 use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::steps::{as_notices, statement_of};
-use crate::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};
-use crate::query::forward::forwarded_session::{ResolvedStatement, decode_parameters, resolve};
+use crate::message::{
+    BatchExecution, ExecutionMode, ForwardedBatch, ForwardedRequest, ForwardedStatement,
+    Parameters, RequestKind, ResponseKind,
+};
+use crate::query::forward::forwarded_session::{ResolvedStatement, charge_statement, resolve_all};
+use crate::query::forward::guest_statement::try_execute;
 use crate::query::local::attempt::StatementResult;
 use crate::query::planning::specialize;
 use crate::query::route::{Route, home_owner_for};
@@ -54,8 +58,6 @@ use crate::wait::{self, respond_when_committed, unless_interrupted};
 
 /// The maximum size of the texts of the different statements in a batch, in bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The cost of routing or starting an execution, as a number of rows in a time slice.
-const EXECUTION_ROWS: usize = 16;
 
 /// A leader's response to its share of a batch.
 #[derive(Default)]
@@ -84,6 +86,13 @@ wire_struct!(ExecutionResult {
     #[since(4)]
     report
 });
+
+/// The part of a batch for one replica set, while it is being collected.
+#[derive(Default)]
+struct Share {
+    statements: Vec<ForwardedStatement>,
+    executions: Vec<BatchExecution>,
+}
 
 /// A batch on the instance of its session.
 struct Batch<'a> {
@@ -135,21 +144,18 @@ pub async fn execute(
 
 impl<'a> Batch<'a> {
     /// Adds `statements` up to the first that cannot join the batch, and returns the requests.
-    async fn divide(
-        &mut self,
-        statements: &'a [BoundStatement],
-    ) -> BTreeMap<GroupId, ForwardedBatch> {
-        let (mut shares, mut plans) = (BTreeMap::<_, ForwardedBatch>::new(), BTreeMap::new());
+    async fn divide(&mut self, statements: &'a [BoundStatement]) -> BTreeMap<GroupId, Share> {
+        let (mut shares, mut plans) = (BTreeMap::<_, Share>::new(), BTreeMap::new());
         let (mut is_repeatable, mut text_bytes) = (true, 0);
         for (position, BoundStatement { prepared, params }) in (0..).zip(statements) {
-            charge(self.instance).await;
+            charge_statement(self.instance).await;
             let call = Call { prepared, params, context: self.context, interrupt: self.interrupt };
             let (effects, own) =
                 (SideEffects::default(), self.instance.borrow().replicas.own_group());
             let last = self.calls.last().map(|(group, _)| *group);
             effects.batch_group.set(if shares.contains_key(&own) { Some(own) } else { last });
             let Some(group) = self.instance.borrow().batch_route(&call, &effects) else { break };
-            let Ok(parameters) = forward::encode_parameters(&call) else { break };
+            let Ok(parameters) = Parameters::encode(&prepared.params, params) else { break };
             let spreads = self.calls.first().is_some_and(|(first, _)| *first != group);
             // At READ COMMITTED, a leader would refuse to read concurrently with the others.
             let must_read_in_order =
@@ -186,7 +192,7 @@ impl<'a> Batch<'a> {
     /// Runs the `shares` and records them in the transaction. Returns `None` if they must be undone.
     async fn run(
         &self,
-        shares: BTreeMap<GroupId, ForwardedBatch>,
+        shares: BTreeMap<GroupId, Share>,
     ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
         let Batch { instance, transaction, interrupt, .. } = *self;
         publish_local_reads(&mut instance.borrow_mut().replicas, transaction);
@@ -226,28 +232,22 @@ impl<'a> Batch<'a> {
 
     /// Sends `share`, one of `count`, to the leader of `group`. Returns the response with its last
     /// result first, or `None` if there is none, or if a speculative share is incomplete.
-    async fn send(
-        &self,
-        group: GroupId,
-        mut share: ForwardedBatch,
-        count: usize,
-    ) -> Option<BatchResponse> {
+    async fn send(&self, group: GroupId, mut share: Share, count: usize) -> Option<BatchResponse> {
         let Batch { instance, transaction, interrupt, is_speculative, .. } = *self;
         let mut progress = transaction.progress(group);
         progress.has_other_participants |= is_speculative;
         share.statements[0].transaction = Some(progress);
         share.statements[0].sequences = Some(self.context.sequences.borrow().clone());
-        share.shares = count as u32;
         let executions = share.executions.len();
+        let batch = ForwardedBatch { executions: share.executions, shares: count as u32 };
+        let request = ForwardedRequest::batch(group, share.statements, batch);
         transaction.record_request(group);
         definitions::begin_definition_reads(&instance.borrow().replicas, self.context);
         let outcome = if instance.borrow().serves_group(group) {
-            let own = PeerAddr::new(instance.borrow().env.config.address.as_str());
-            instance.borrow_mut().rpc.received_templates.remember_all(&own, &mut share.statements);
-            RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
+            RpcOutcome::Response(Box::pin(serve_own(instance, request, interrupt)).await)
         } else {
             let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
-            let request = RequestKind::Batch { group, batch: share };
+            let request = RequestKind::Execute(request);
             unless_interrupted(interrupt, call_leader_once(instance, group, request, deadline))
                 .await?
         };
@@ -292,12 +292,6 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Charges one execution to the turn, and yields if that ends its time slice.
-async fn charge(instance: &InstanceHandle) {
-    instance.borrow().env.scheduler.rows_this_turn.update(|rows| rows + EXECUTION_ROWS);
-    wait::yield_if_slice_spent(instance).await;
-}
-
 impl State {
     /// Returns the replica set to which `call` can be sent in a batch, if there is one.
     fn batch_route(&self, call: &Call<'_>, effects: &SideEffects) -> Option<GroupId> {
@@ -326,14 +320,31 @@ impl State {
     }
 }
 
-/// Runs this leader's `share` of a batch, and responds once all that it has read is committed.
+/// Runs the share in `request` on this instance, which is that of its session.
+async fn serve_own(
+    instance: &InstanceHandle,
+    mut request: ForwardedRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let own = PeerAddr::new(instance.borrow().env.config.address.as_str());
+    let is_complete = instance.borrow_mut().rpc.received_templates.complete(&own, &mut request);
+    assert!(is_complete, "a request that has not been encoded has its templates");
+    match resolve_all(instance, &request, interrupt).await {
+        Ok(statements) => serve(instance, &request, &statements, interrupt).await,
+        Err(error) => ResponseKind::Failed(error),
+    }
+}
+
+/// Runs this leader's share of a batch, and responds once all that it has read is committed.
+/// `statements` are those of `request`.
 pub async fn serve(
     instance: &InstanceHandle,
-    share: &ForwardedBatch,
+    request: &ForwardedRequest,
+    statements: &[ResolvedStatement],
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let term = instance.borrow().replicas.leading_term().ok();
-    match run_share(instance, share, interrupt).await {
+    match run_share(instance, request, statements, interrupt).await {
         // In another term, the log index could name another entry.
         Ok(_) if instance.borrow().replicas.leading_term().ok() != term => {
             ResponseKind::Failed(transaction_lost())
@@ -346,21 +357,17 @@ pub async fn serve(
     }
 }
 
-/// Returns the response to `share`, and the log index that must commit before it is sent.
+/// Returns the response to `request`, and the log index that must commit before it is sent.
 async fn run_share(
     instance: &InstanceHandle,
-    share: &ForwardedBatch,
+    request: &ForwardedRequest,
+    statements: &[ResolvedStatement],
     interrupt: &Interrupt,
 ) -> SqlResult<(BatchResponse, Option<LogIndex>)> {
     let malformed = || SqlError::internal("malformed batch");
-    let progress = share.statements.first().and_then(|first| first.transaction);
+    let ExecutionMode::Batch(share) = &request.mode else { return Err(malformed()) };
+    let progress = request.statements.first().and_then(|first| first.transaction);
     let progress = progress.ok_or_else(malformed)?;
-    commit::roll_back_in_slices(instance, progress).await;
-    let mut statements: Vec<ResolvedStatement> = Vec::new();
-    for statement in &share.statements {
-        charge(instance).await;
-        statements.push(resolve(instance, statement, interrupt).await?);
-    }
     // No statement of a batch changes its session, so the first one describes it for all.
     let context = &*statements[0].context;
     let transaction = context.transaction.as_ref().ok_or_else(malformed)?;
@@ -368,7 +375,7 @@ async fn run_share(
     let sends_reports = instance.borrow().replicas.cluster_format() >= FormatVersion(4);
     let mut bytes_left = BATCH_RESULT_BYTES_MAX / share.shares.max(1) as usize;
     for BatchExecution { position, statement, parameters } in &share.executions {
-        charge(instance).await;
+        charge_statement(instance).await;
         let prepared = &statements.get(*statement as usize).ok_or_else(malformed)?.prepared;
         if *position as usize >= BATCH_EXECUTIONS_MAX || !prepared.may_run_ahead() {
             break;
@@ -378,13 +385,13 @@ async fn run_share(
         while transaction.completed_statements() < number {
             transaction.next_statement();
         }
-        let params = &decode_parameters(&prepared.params, parameters)?;
+        let params = &parameters.decode(&prepared.params)?;
         let better = specialize(instance, context, prepared, params, interrupt).await;
         let prepared = better.as_ref().unwrap_or(prepared);
         let (call, effects) =
             (Call { prepared, params, context, interrupt }, SideEffects::default());
         effects.is_speculative.set(share.shares > 1);
-        effects.random.start(share.statements[*statement as usize].random_seed);
+        effects.random.start(request.statements[*statement as usize].random_seed);
         let mut rows = BoundedRows::new(bytes_left, SqlError::bucket_not_owned);
         let (result, index) = run_statement(instance, &call, &effects, &mut rows).await?;
         observed = observed.max(index);
@@ -427,9 +434,9 @@ async fn run_statement(
     rows: &mut BoundedRows,
 ) -> SqlResult<StatementResult> {
     let statement = statement_of(call, effects);
-    if local::may_start_forwarded(&instance.borrow(), statement)
-        && let Poll::Ready(result) = local::try_run(&mut instance.borrow_mut(), statement, rows)
-    {
+    let attempt =
+        try_execute(&mut instance.borrow_mut(), call.prepared, statement, call.interrupt, rows);
+    if let Poll::Ready(result) = attempt {
         return Ok(result);
     }
     if effects.is_speculative.get() {

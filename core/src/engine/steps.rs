@@ -264,10 +264,11 @@ impl Dispatcher<'_> {
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::build_request(instance, group, call, statement.side_effects)?;
+        let mut forwarded = forward::describe(instance, group, call, statement.side_effects)?;
         // Even a statement that fails can leave row locks on the leader.
         call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
         let response = if commits {
+            let request = forward::request(group, forwarded);
             boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
                 .await
         } else {
@@ -276,7 +277,8 @@ impl Dispatcher<'_> {
             let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
             let deadline = deadline.min(instance.borrow().env.now.mono + timeout);
             self.attempts.silent_until = deadline;
-            let inbox = Inbox::new(instance, statement, &mut request, rows);
+            let inbox = Inbox::new(instance, statement, group, &mut forwarded, rows);
+            let request = forward::request(group, forwarded);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
             let pending = pin!(unless_interrupted(call.interrupt, pending));
             match inbox.receive_until(pending, call.interrupt, rows).await {

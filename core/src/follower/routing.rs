@@ -27,7 +27,7 @@ use super::message::QuerySnapshot;
 use super::state::FollowerState;
 use super::state::selection::nearest_replicas;
 use crate::env::Env;
-use crate::message::{RequestKind, ResponseKind};
+use crate::message::ResponseKind;
 use crate::query::forward;
 use crate::query::forward::forwarded_rows::Inbox;
 use crate::query::local::on_follower;
@@ -426,12 +426,10 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::build_request(instance, group, call, statement.side_effects)?;
-        if let RequestKind::Statement { statement, .. } = &mut request {
-            statement.follower = Some(snapshot);
-        }
-        let inbox = Inbox::new(instance, statement, &mut request, rows);
-        let pending = call_follower(instance, follower, group, request);
+        let mut forwarded = forward::describe(instance, group, call, statement.side_effects)?;
+        forwarded.follower = Some(snapshot);
+        let inbox = Inbox::new(instance, statement, group, &mut forwarded, rows);
+        let pending = call_follower(instance, follower, group, forward::request(group, forwarded));
         let pending = std::pin::pin!(unless_interrupted(call.interrupt, pending));
         let response = inbox.receive_until(pending, call.interrupt, rows).await?;
         call.interrupt.check()?;

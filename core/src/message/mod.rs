@@ -15,14 +15,17 @@
 
 pub mod cancel_request;
 pub(crate) mod charged_session;
+pub(crate) mod format3;
+pub mod forwarded;
 pub mod request;
 pub mod stream;
 
 pub use self::cancel_request::{Signal, SignalOutcome};
-pub use self::request::{
-    BatchExecution, BootId, DescribeFormat, ForwardedBatch, ForwardedStatement, Request,
-    RequestKind, Response, ResponseKind, StatementTemplate,
+pub use self::forwarded::{
+    BatchExecution, ExecutionMode, ForwardedBatch, ForwardedRequest, ForwardedStatement,
+    Parameters, StatementTemplate,
 };
+pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{

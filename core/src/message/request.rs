@@ -1,13 +1,11 @@
 //! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
-use std::sync::Arc;
-
 use crate::ddl::message::{DraftRequest, DraftStatus};
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, Timestamp,
-    TransactionId, TransactionProgress, UserId, Wire,
+    TransactionId, TransactionProgress, Wire,
 };
 use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
@@ -21,12 +19,13 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::cancel_request::{Signal, SignalOutcome};
-use super::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
+use super::format3::{self, BATCH, ROUTINE, STATEMENT};
+use super::forwarded::ForwardedRequest;
+use super::stream::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::cold::message::ColdRequest;
 use crate::feed::message::{CopiedRows, FeedPage};
-use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-use crate::membership::message::{read_pair, write_pair};
+use crate::follower::message::{FollowerRequest, ReadIndex, SnapshotPosition};
 use crate::query::message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
 use crate::verify::message::{VerifyRequest, VerifyResponse};
@@ -49,11 +48,8 @@ pub struct BootId(pub u64);
 /// The operation that a [`Request`] invokes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Executes a forwarded statement on the leader of `group`, or on a follower if it says so.
-    Statement {
-        group: GroupId,
-        statement: ForwardedStatement,
-    },
+    /// Executes statements of a session on another instance.
+    Execute(ForwardedRequest),
     /// Proposes an encoded ring entry, and responds once it is applied.
     Ring {
         entry: Bytes,
@@ -135,21 +131,9 @@ pub enum RequestKind {
     Notify(Vec<Notification>),
     /// Terminates the recipient's listening sessions, because they may have missed a notification.
     NotificationsLost,
-    /// Runs an autocommit statement with its user code. For a `CALL`, `arguments` has the evaluated
-    /// input parameters. Valid only inside a `Write`.
-    Call {
-        group: GroupId,
-        statement: ForwardedStatement,
-        arguments: Bytes,
-    },
-    /// Runs consecutive statements of a transaction.
-    Batch {
-        group: GroupId,
-        batch: ForwardedBatch,
-    },
     /// A request about a plugin, or to one of its services.
     Plugin(Box<basalt_plugin_runtime::PluginRequest>),
-    /// Executes `request`, a `Statement` or `Commit` that commits writes, and logs `id`
+    /// Executes `request`, an `Execute` or a `Commit` that commits writes, and logs `id`
     /// with those writes.
     Write {
         group: GroupId,
@@ -205,7 +189,7 @@ impl RequestKind {
     /// Returns whether the request is addressed to a follower.
     pub fn is_for_follower(&self) -> bool {
         match self {
-            RequestKind::Statement { statement, .. } => statement.follower.is_some(),
+            RequestKind::Execute(request) => request.is_for_follower(),
             other => matches!(other, RequestKind::Follower { .. }),
         }
     }
@@ -218,15 +202,30 @@ impl RequestKind {
             || self.is_for_follower()
     }
 
-    /// Returns the statement that the request forwards, if any.
-    pub fn statement_mut(&mut self) -> Option<&mut ForwardedStatement> {
+    /// Returns the statements that the request forwards, if any.
+    #[inline]
+    pub fn forwarded(&self) -> Option<&ForwardedRequest> {
         match self {
-            RequestKind::Statement { statement, .. } | RequestKind::Call { statement, .. } => {
-                Some(statement)
-            }
-            RequestKind::Write { request, .. } => request.statement_mut(),
+            RequestKind::Execute(request) => Some(request),
+            RequestKind::Write { request, .. } => request.forwarded(),
             _ => None,
         }
+    }
+
+    /// Returns the result of [`RequestKind::forwarded`] for modification.
+    #[inline]
+    pub fn forwarded_mut(&mut self) -> Option<&mut ForwardedRequest> {
+        match self {
+            RequestKind::Execute(request) => Some(request),
+            RequestKind::Write { request, .. } => request.forwarded_mut(),
+            _ => None,
+        }
+    }
+
+    /// Returns the ID of a `Write`, or `None` for any other request.
+    #[inline]
+    pub fn write_id(&self) -> Option<WriteId> {
+        if let RequestKind::Write { id, .. } = self { Some(*id) } else { None }
     }
 
     /// Returns whether the request is [retransmitted](crate::transport::pending_requests) until its
@@ -274,11 +273,7 @@ impl RequestKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            RequestKind::Statement { group, statement } => {
-                w.u8(1);
-                w.varint(group.0);
-                statement.write(w);
-            }
+            RequestKind::Execute(request) => format3::write_request(w, request),
             RequestKind::Ring { entry } => {
                 w.u8(2);
                 w.bytes(entry);
@@ -417,17 +412,6 @@ impl RequestKind {
                 removal.write(w);
             }
             RequestKind::NotificationsLost => w.u8(30),
-            RequestKind::Call { group, statement, arguments } => {
-                w.u8(50);
-                group.write(w);
-                statement.write(w);
-                arguments.write(w);
-            }
-            RequestKind::Batch { group, batch } => {
-                w.u8(163);
-                group.write(w);
-                batch.write(w);
-            }
             RequestKind::Plugin(request) => {
                 w.u8(51);
                 request.write(w);
@@ -448,7 +432,9 @@ impl RequestKind {
 
     pub fn read(r: &mut Reader) -> CodecResult<RequestKind> {
         Ok(match r.u8()? {
-            1 => RequestKind::Statement { group: GroupId(r.varint()?), statement: Wire::read(r)? },
+            tag @ (STATEMENT | ROUTINE | BATCH) => {
+                RequestKind::Execute(format3::read_request(tag, r)?)
+            }
             // The entry is copied, so that the log does not keep the receive buffer allocated.
             2 => RequestKind::Ring { entry: Bytes::copy_from_slice(&r.bytes()?) },
             3 => RequestKind::CommitDraft(Wire::read(r)?),
@@ -494,7 +480,6 @@ impl RequestKind {
             151 => RequestKind::ResetStatements(Wire::read(r)?),
             152 => RequestKind::Analyze(Wire::read(r)?),
             162 => RequestKind::TableStatistics(Wire::read(r)?, Wire::read(r)?, Wire::read(r)?),
-            163 => RequestKind::Batch { group: Wire::read(r)?, batch: Wire::read(r)? },
             171 => RequestKind::Sample { table: Wire::read(r)?, total_keys: Wire::read(r)? },
             172 => RequestKind::PublishStatistics(Wire::read(r)?),
             187 if r.format() >= FormatVersion(4) => RequestKind::BackupTask(Wire::read(r)?),
@@ -504,17 +489,12 @@ impl RequestKind {
                 RequestKind::CheckRemoval(Wire::read(r)?)
             }
             30 => RequestKind::NotificationsLost,
-            50 => RequestKind::Call {
-                group: Wire::read(r)?,
-                statement: Wire::read(r)?,
-                arguments: r.bytes()?,
-            },
             51 => RequestKind::Plugin(Wire::read(r)?),
             31 => {
                 let (group, id) = Wire::read(r)?;
                 // Check the inner tag first, so that a malformed message cannot nest without bound.
                 match r.clone().u8()? {
-                    1 | 9 | 50 => {
+                    STATEMENT | ROUTINE | 9 => {
                         RequestKind::Write { group, id, request: Box::new(Self::read(r)?) }
                     }
                     tag => return r.unknown_tag(tag),
@@ -522,148 +502,6 @@ impl RequestKind {
             }
             32 => RequestKind::WriteOutcome { group: Wire::read(r)?, id: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
-        })
-    }
-}
-
-/// The part of a forwarded statement that is the same in all of its executions: its text, and the
-/// session state that determines its plan.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StatementTemplate {
-    pub user: UserId,
-    /// The name of the session user, if it differs from the current user.
-    pub session_user: Option<String>,
-    pub database: DatabaseId,
-    pub sql: String,
-    pub parameter_types: Vec<SqlType>,
-    pub search_path: Vec<String>,
-    /// The session's non-default settings, as names and values in the form that `SET` accepts.
-    pub settings: Vec<(String, String)>,
-    pub is_hot_standby: bool,
-    /// The versions of the definitions used by the sender's plan, from which the client got its
-    /// parameter and column descriptions. The recipient's plan must use the same versions.
-    pub definitions: Vec<CatalogVersion>,
-    /// A hash of the result types of the sender's plan. Another release may infer other types,
-    /// which the client would misread.
-    pub result_types: u32,
-}
-
-impl Wire for StatementTemplate {
-    fn write(&self, w: &mut Writer) {
-        w.u32(self.user.0);
-        w.option(self.session_user.as_deref(), Writer::str);
-        self.database.write(w);
-        w.str(&self.sql);
-        self.parameter_types.write(w);
-        w.list(&self.search_path, |w, schema| w.str(schema));
-        w.list(&self.settings, write_pair);
-        self.is_hot_standby.write(w);
-        w.list(&self.definitions, |w, version| w.varint(version.0));
-        w.u32(self.result_types);
-    }
-
-    fn read(r: &mut Reader) -> CodecResult<StatementTemplate> {
-        Ok(StatementTemplate {
-            user: UserId(r.u32()?),
-            session_user: r.option(Reader::string)?,
-            database: Wire::read(r)?,
-            sql: r.string()?,
-            parameter_types: Wire::read(r)?,
-            search_path: r.list(Reader::string)?,
-            settings: r.list(read_pair)?,
-            is_hot_standby: r.bool()?,
-            definitions: r.list(|r| Ok(CatalogVersion(r.varint()?)))?,
-            result_types: r.u32()?,
-        })
-    }
-}
-
-/// One replica set's share of a [batch](crate::engine::batch).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForwardedBatch {
-    /// The different statements, without parameters. The first has the state of the session.
-    pub statements: Vec<ForwardedStatement>,
-    pub executions: Vec<BatchExecution>,
-    /// The number of replica sets that have a share.
-    pub shares: u32,
-}
-
-/// One execution in a [`ForwardedBatch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BatchExecution {
-    /// The number of executions that precede this one in the batch, on any replica set.
-    pub position: u32,
-    /// The index in [`ForwardedBatch::statements`].
-    pub statement: u32,
-    /// The binary value of each parameter. `None` is NULL.
-    pub parameters: Vec<Option<Bytes>>,
-}
-
-basalt_base::wire_struct!(ForwardedBatch { statements, executions, shares });
-basalt_base::wire_struct!(BatchExecution { position, statement, parameters });
-
-/// One execution of a statement that another instance has forwarded.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForwardedStatement {
-    /// The sender's [handle](crate::transport::templates) for the template, or `None` if that is
-    /// too large to be remembered.
-    pub handle: Option<u64>,
-    /// The template. It is `None` only in transit to an instance that should know the handle.
-    pub template: Option<Arc<StatementTemplate>>,
-    /// The binary value of each parameter. `None` is NULL.
-    pub parameters: Vec<Option<Bytes>>,
-    /// The value of `pg_backend_pid()`.
-    pub backend_pid: i32,
-    /// The start of the client's statement, in microseconds since 2000-01-01 UTC, if the forwarded
-    /// statement belongs to a routine.
-    pub statement_time: Option<i64>,
-    /// The channels that the session listens on, if the statement may read them.
-    pub channels: Vec<String>,
-    /// The progress of the enclosing transaction, or `None` for an autocommit statement.
-    pub transaction: Option<TransactionProgress>,
-    /// The session's `currval` and `lastval` state, if the statement uses sequences.
-    pub sequences: Option<SessionSequences>,
-    /// The seed of the random numbers by which the statement was routed, if any.
-    pub random_seed: Option<[u8; 32]>,
-    /// The values that the sender has already taken for the statement's `nextval` calls.
-    pub sequence_values: std::collections::BTreeMap<basalt_base::TableId, Vec<i64>>,
-    /// The snapshot to read if the recipient is a follower, or `None` if it must be the leader.
-    pub follower: Option<QuerySnapshot>,
-    /// The inbox to which a large query may send rows before its response.
-    pub inbox: Option<StreamRef>,
-}
-
-impl Wire for ForwardedStatement {
-    fn write(&self, w: &mut Writer) {
-        w.option(self.handle, Writer::u64);
-        w.option(self.template.as_deref(), |w, template| template.write(w));
-        self.parameters.write(w);
-        w.u32(self.backend_pid.cast_unsigned());
-        self.statement_time.write(w);
-        w.list(&self.channels, |w, channel| w.str(channel));
-        w.option(self.transaction.as_ref(), |w, progress| progress.write(w));
-        self.sequences.write(w);
-        w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
-        self.sequence_values.write(w);
-        self.follower.write(w);
-        self.inbox.write(w);
-    }
-
-    fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
-        Ok(ForwardedStatement {
-            handle: r.option(Reader::u64)?,
-            template: r.option(Wire::read)?.map(Arc::new),
-            parameters: Wire::read(r)?,
-            backend_pid: r.u32()?.cast_signed(),
-            statement_time: Wire::read(r)?,
-            channels: r.list(Reader::string)?,
-            transaction: r.option(Wire::read)?,
-            sequences: Wire::read(r)?,
-            random_seed: r
-                .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
-            sequence_values: Wire::read(r)?,
-            follower: Wire::read(r)?,
-            inbox: Wire::read(r)?,
         })
     }
 }
@@ -692,11 +530,11 @@ pub enum ResponseKind {
     /// The leader knows of a newer catalog than a `Commit` names. The transaction is still open, and
     /// must commit in two phases.
     NeedsPrepare,
-    /// A statement's result: the command tag and row count, the column types, and the rows in
-    /// binary format.
+    /// A statement's result: the command tag and row count, and the encoded rows.
     Rows {
         tag: u8,
         count: u64,
+        /// The column types, which only [format 3](super::format3::result_types) needs.
         types: Vec<SqlType>,
         rows: Shipment,
         warnings: Vec<SqlError>,

@@ -14,7 +14,7 @@ use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
 use crate::deadline::LeaderDeadline;
-use crate::message::{Body, RequestKind, ResponseKind, ShardRequest};
+use crate::message::{Body, RequestKind, ResponseKind, ShardRequest, format3};
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
@@ -216,10 +216,7 @@ pub async fn call_instance(
 /// Returns whether `kind` is a statement that commits nothing. If its response is lost, it must be
 /// canceled, because it could keep running and its session can no longer cancel it.
 fn is_statement(kind: &RequestKind) -> bool {
-    matches!(
-        kind,
-        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. }
-    )
+    matches!(kind, RequestKind::Execute(_))
 }
 
 /// Sends a request to `to`, a follower of `group` that may be this instance, without retrying.
@@ -273,7 +270,7 @@ fn start_request(
     instance: &InstanceHandle,
     to: InstanceId,
     group: GroupId,
-    kind: RequestKind,
+    mut kind: RequestKind,
     deadline: Mono,
 ) -> Option<(RequestGuard<'_>, Completion<RpcOutcome>)> {
     let state = &mut *instance.borrow_mut();
@@ -293,7 +290,11 @@ fn start_request(
         state.rpc.reachability.watch(to, Interest::Active, state.env.now.mono);
         return None;
     }
-    let (mut request, completion) =
+    if let Some(request) = kind.forwarded_mut() {
+        request.omits_templates = state.rpc.sent_templates.record_sent(to, request)
+            && !format3::needs_templates(request, state.replicas.cluster_format());
+    }
+    let (request, completion) =
         state.rpc.requests.open(&state.env.spawner, to, group, kind, deadline);
     let id = request.id;
     if request.boot.is_none() {
@@ -301,9 +302,6 @@ fn start_request(
     }
     if request.kind.is_retransmitted(|id| state.replicas.has_open_draft(id)) {
         state.rpc.requests.keep_copy(&request, state.env.now.mono);
-    }
-    if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
-        state.rpc.requests.keep_complete(id, complete);
     }
     let urgency = if request.kind.may_be_deferred() {
         Urgency::Deferred

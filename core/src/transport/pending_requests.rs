@@ -25,8 +25,9 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
+use basalt_shard::txn::receipts::WriteId;
 
-use crate::message::{BootId, Request, RequestKind, Response, ResponseKind};
+use crate::message::{BootId, ForwardedRequest, Request, RequestKind, Response, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]
@@ -51,8 +52,9 @@ struct PendingRequest {
     /// See [`RequestKind::survives_leader_change`].
     survives_leader_change: bool,
     addressee: Addressee,
-    /// The request with its [template](super::templates), if it was sent without.
-    complete: Option<Box<RequestKind>>,
+    /// The statements that were sent without their [templates](super::templates), and their ID if
+    /// they are a `Write`.
+    abbreviated: Option<(ForwardedRequest, Option<WriteId>)>,
     /// Whether the caller has asked the recipient to stop the request.
     is_interrupted: bool,
     deadline: Mono,
@@ -212,6 +214,8 @@ impl PendingRequests {
         let boot = self.boots.get(&to).copied();
         let addressee =
             boot.map_or_else(|| Addressee::Unaddressed(Box::new(kind.clone())), Addressee::Process);
+        let abbreviated = kind.forwarded().filter(|request| request.omits_templates);
+        let abbreviated = abbreviated.map(|request| (request.clone(), kind.write_id()));
         let pending = PendingRequest {
             to,
             group,
@@ -219,7 +223,7 @@ impl PendingRequests {
             is_for_follower,
             survives_leader_change,
             addressee,
-            complete: None,
+            abbreviated,
             is_interrupted: false,
             deadline,
             resolver,
@@ -250,18 +254,18 @@ impl PendingRequests {
         None
     }
 
-    /// Keeps the `complete` form of the request `id`, which is being sent without its template.
-    pub fn keep_complete(&mut self, id: u64, complete: Box<RequestKind>) {
-        self.waiting.get_mut(&id).expect("the request has just been opened").complete =
-            Some(complete);
-    }
-
-    /// Returns the request `id` with its template for resending, after `from` has reported that it
-    /// does not know the handle. Returns `None` if the request has ended or was already resent.
-    pub fn with_template(&mut self, id: u64, from: InstanceId) -> Option<Request> {
+    /// Returns the request `id` with its templates for resending, after `from` has reported that it
+    /// does not know a handle. Returns `None` if the request has ended or was already resent.
+    pub fn with_templates(&mut self, id: u64, from: InstanceId) -> Option<Request> {
         let pending = self.waiting.get_mut(&id).filter(|pending| pending.to == from)?;
         let Addressee::Process(boot) = pending.addressee else { return None };
-        Some(Request { id, boot: Some(boot), kind: *pending.complete.take()? })
+        let (request, write_id) = pending.abbreviated.take()?;
+        let group = request.group;
+        let mut kind = RequestKind::Execute(ForwardedRequest { omits_templates: false, ..request });
+        if let Some(id) = write_id {
+            kind = RequestKind::Write { group, id, request: Box::new(kind) };
+        }
+        Some(Request { id, boot: Some(boot), kind })
     }
 
     /// Discards the boot ID of `peer`, which may be restarting, so that the next request fetches it

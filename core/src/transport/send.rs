@@ -263,7 +263,9 @@ impl RpcState {
     ) -> bool {
         let kind = if request.boot != Some(self.request_dedup.boot) {
             ResponseKind::WrongBootId(self.request_dedup.boot)
-        } else if !self.received_templates.complete(from, &mut request.kind) {
+        } else if let Some(forwarded) = request.kind.forwarded_mut()
+            && !self.received_templates.complete(from, forwarded)
+        {
             // The sender repeats the request under the same ID, so it must not count as seen.
             ResponseKind::UnknownHandle
         } else if self.request_dedup.is_new(from, request.id) {
@@ -299,7 +301,7 @@ impl RpcState {
                 }
             }
             ResponseKind::UnknownHandle => {
-                if let Some(request) = self.requests.with_template(id, sender) {
+                if let Some(request) = self.requests.with_templates(id, sender) {
                     basalt_runtime::sometimes!("requests: resent with a template");
                     self.send(env, replicas, from.clone(), Lane::Fast, Body::Request(request));
                     // The first cancellation has found nothing to stop.

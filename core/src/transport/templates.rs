@@ -12,7 +12,8 @@
 //!   handle 7 = UPDATE … WHERE id = $1, settings; $1 = 2  ──►   plans, executes
 //! ```
 //! Either side may forget a handle at any time, and a sender never reuses one. The repeated request
-//! keeps its ID, so it is still [executed at most once](super::pending_requests).
+//! keeps its ID, so it is still [executed at most once](super::pending_requests). Only the encoding
+//! omits a template: within a process, a request always has a pointer to it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -25,7 +26,7 @@ use basalt_runtime::PeerAddr;
 use basalt_session::SessionContext;
 use basalt_session::settings::Settings;
 
-use crate::message::request::{ForwardedStatement, RequestKind, StatementTemplate};
+use crate::message::{ForwardedRequest, ForwardedStatement, StatementTemplate};
 
 /// The size above which a template gets no handle, in bytes.
 pub const TEMPLATE_BYTES_MAX: usize = 16 << 10;
@@ -118,20 +119,15 @@ impl SentTemplates {
         }
     }
 
-    /// Removes the template from `request` if it has been sent to the instance `to` before. Returns
-    /// the complete request in that case.
-    pub fn abbreviate(
-        &mut self,
-        to: InstanceId,
-        request: &mut RequestKind,
-    ) -> Option<Box<RequestKind>> {
-        let handle = request.statement_mut()?.handle?;
-        if self.entries.get_mut(&handle)?.recipients.insert(to) {
-            return None;
+    /// Records that `request` is being sent to the instance `to`. Returns whether all of its
+    /// templates have been sent there before.
+    pub fn record_sent(&mut self, to: InstanceId, request: &ForwardedRequest) -> bool {
+        let mut are_known = true;
+        for statement in request.statements.iter() {
+            let entry = statement.handle.and_then(|handle| self.entries.get_mut(&handle));
+            are_known &= entry.is_some_and(|entry| !entry.recipients.insert(to));
         }
-        let complete = Box::new(request.clone());
-        request.statement_mut()?.template = None;
-        Some(complete)
+        are_known
     }
 }
 
@@ -165,37 +161,31 @@ pub struct ResolvedTemplate {
 }
 
 impl ReceivedTemplates {
-    /// Remembers the template of a `request` from `sender`, or adds it if the request has only the
-    /// handle. Returns `false` if that handle is unknown.
-    pub fn complete(&mut self, sender: &PeerAddr, request: &mut RequestKind) -> bool {
-        if let RequestKind::Batch { batch, .. } = request {
-            self.remember_all(sender, &mut batch.statements);
-        }
-        let Some(statement) = request.statement_mut() else { return true };
-        match (statement.handle, &statement.template) {
-            (Some(handle), Some(template)) => self.insert(sender, handle, template),
-            (Some(_), None) if basalt_runtime::buggify!("requests: a handle is forgotten") => {}
-            (Some(handle), None) => {
-                let known = self.entries.get(&handle).filter(|known| known.sender == *sender);
-                statement.template = known.map(|known| known.template.clone());
-            }
-            (None, _) => {}
-        }
-        statement.template.is_some()
-    }
-
-    /// Remembers the templates of the `statements` of a batch from `sender`, which are always
-    /// complete. Those that are already known keep their sessions and plans.
-    pub fn remember_all(&mut self, sender: &PeerAddr, statements: &mut [ForwardedStatement]) {
-        for statement in statements {
-            let (Some(handle), Some(template)) = (statement.handle, &mut statement.template) else {
-                continue;
-            };
-            match self.entries.get(&handle).filter(|known| known.sender == *sender) {
-                Some(known) => *template = known.template.clone(),
-                None => self.insert(sender, handle, template),
+    /// Remembers the templates of a `request` from `sender`, and adds those of which it has only the
+    /// handle. Returns `false` if such a handle is unknown. A template that is already known keeps
+    /// its session and plan.
+    pub fn complete(&mut self, sender: &PeerAddr, request: &mut ForwardedRequest) -> bool {
+        for position in 0..request.statements.len() {
+            let ForwardedStatement { handle, template, .. } = &request.statements[position];
+            let known = handle.and_then(|handle| self.entries.get(&handle));
+            match (known, template) {
+                (Some(known), Some(template)) if Arc::ptr_eq(&known.template, template) => {}
+                (_, None) if basalt_runtime::buggify!("requests: a handle is forgotten") => {
+                    return false;
+                }
+                (Some(known), _) if known.sender == *sender => {
+                    let statements = Arc::make_mut(&mut request.statements);
+                    statements[position].template = Some(known.template.clone());
+                }
+                (_, Some(template)) => {
+                    if let Some(handle) = handle {
+                        self.insert(sender, *handle, template);
+                    }
+                }
+                (_, None) => return false,
             }
         }
+        true
     }
 
     /// Returns the number of remembered templates.

@@ -12,7 +12,7 @@ fn message(tag: u8, body: &[&[u8]]) -> Vec<u8> {
 
 /// Returns the messages that execute `sql` once for each of `values`, followed by `Sync`. With
 /// `parses_each`, the statement is parsed again for every execution.
-fn pipeline<T: ToString>(
+pub(super) fn pipeline<T: ToString>(
     sql: &str,
     values: impl IntoIterator<Item = T>,
     parses_each: bool,

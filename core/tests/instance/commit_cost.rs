@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
-use basalt_core::message::{OutcomeNotice, ShardRequest};
+use basalt_core::message::{ExecutionMode, OutcomeNotice, ShardRequest};
 
 const A: ConnId = ConnId(1);
 
@@ -16,9 +16,12 @@ thread_local! {
 fn record(body: &Body) -> bool {
     let Body::Request(Request { kind, .. }) = body else { return false };
     let name = match kind {
-        RequestKind::Statement { .. } | RequestKind::Write { .. } => "execute",
-        RequestKind::Call { .. } => "call",
-        RequestKind::Batch { .. } => "batch",
+        RequestKind::Write { .. } => "execute",
+        RequestKind::Execute(request) => match request.mode {
+            ExecutionMode::Single => "execute",
+            ExecutionMode::Routine { .. } => "call",
+            ExecutionMode::Batch(_) => "batch",
+        },
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",
@@ -236,9 +239,9 @@ fn a_forwarded_statement_sends_its_text_once_and_again_if_the_leader_has_forgott
     let forms = |world: &mut World, sql: &str, expected: &str| {
         world.nodes[0].drops_outgoing = |body| {
             if let Body::Request(request) = body
-                && let Some(statement) = request.kind.clone().statement_mut()
+                && let Some(forwarded) = request.kind.forwarded()
             {
-                let form = if statement.template.is_some() { "text" } else { "handle" };
+                let form = if forwarded.omits_templates { "handle" } else { "text" };
                 SENT.with_borrow_mut(|sent| sent.push(form));
             }
             false

@@ -30,12 +30,12 @@ fn check_copies(world: &World, holders: &[usize]) {
 fn drop_statement_requests(world: &mut World) {
     for node in &mut world.nodes {
         node.drops_outgoing = |body| {
-            use RequestKind::{Commit, RollBack, Shard, Statement, Write};
+            use RequestKind::{Commit, Execute, RollBack, Shard, Write};
             matches!(
                 body,
                 Body::Request(Request {
                     kind: Shard { .. }
-                        | Statement { .. }
+                        | Execute(_)
                         | Write { .. }
                         | Commit { .. }
                         | RollBack { .. },

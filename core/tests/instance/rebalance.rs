@@ -422,9 +422,8 @@ fn lost_sequence_request_is_retried() {
     let mut world = replica_sets(2);
     assert!(world.returns(0, A, "create table s (id serial primary key, v int)", "CREATE TABLE"));
     for at in 0..2 {
-        world.nodes[at].drops_outgoing = |body| {
-            matches!(body, Body::Request(Request { kind: RequestKind::Statement { .. }, .. }))
-        };
+        world.nodes[at].drops_outgoing =
+            |body| matches!(body, Body::Request(Request { kind: RequestKind::Execute(_), .. }));
         world.query(at, A, "insert into s (v) values (1), (2), (3)");
         world.run(Duration::from_millis(200));
         world.nodes[at].drops_outgoing = |_| false;

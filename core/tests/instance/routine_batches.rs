@@ -50,6 +50,17 @@ fn independent_statements_take_one_request_per_replica_set() {
     }
 }
 
+#[test]
+fn a_batch_is_sent_again_to_a_leader_that_has_forgotten_its_statements() {
+    let (mut world, _, call) = cluster();
+    let leader = world.nodes[1].instance.as_ref().unwrap().state().clone();
+    leader.borrow_mut().rpc.received_templates = Default::default();
+    for (balance, batches) in [(101, 3), (102, 2)] {
+        let sent = requests(&mut world, &call, &format!("balance {balance}"));
+        assert_eq!(sent.iter().filter(|name| **name == "batch").count(), batches, "{sent:?}");
+    }
+}
+
 /// A batch that kept the locks after the one that it must wait for would cause a deadlock.
 #[test]
 fn a_group_waits_for_locks_in_the_order_of_its_statements() {
@@ -141,8 +152,8 @@ fn batches_have_the_results_and_errors_of_single_statements() {
     thread_local!(static BATCHES: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
     let mut worlds = [replica_sets(1), replica_sets(3)];
     worlds[1].nodes[0].drops_outgoing = |body| {
-        let is_batch =
-            matches!(body, Body::Request(Request { kind: RequestKind::Batch { .. }, .. }));
+        let is_batch = matches!(body, Body::Request(Request { kind: RequestKind::Execute(request), .. })
+                if matches!(request.mode, basalt_core::message::ExecutionMode::Batch(_)));
         BATCHES.set(BATCHES.get() + u32::from(is_batch));
         false
     };

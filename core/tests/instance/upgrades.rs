@@ -4,7 +4,7 @@ use basalt_base::format::{FormatRange, FormatVersion};
 
 use super::*;
 use basalt_core::internals::membership::upgrade;
-use basalt_core::message::ResponseKind;
+use basalt_core::message::{ExecutionMode, ResponseKind};
 
 const CONN: ConnId = ConnId(7);
 const OLD: FormatRange = FormatRange::RELEASE;
@@ -261,8 +261,9 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
         for (_, event) in &mut world.delayed {
             if let Event::Peer { msg, .. } = event
                 && let Some(Body::Request(request)) = msg.items.last_mut()
-                && let RequestKind::Statement { statement, .. } = &mut request.kind
+                && let RequestKind::Execute(forwarded) = &mut request.kind
             {
+                let statement = &mut std::sync::Arc::make_mut(&mut forwarded.statements)[0];
                 let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());
                 template.sql = format!("{as_planned_by_leader} from t");
                 changed += 1;
@@ -273,5 +274,39 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
         world.deliver_delayed();
         world.run(Duration::from_secs(1));
         assert!(world.received(sender, CONN, "4242"), "{:?}", world.response(sender, CONN));
+    }
+}
+
+/// Release 0.2 fails a batch without its templates.
+#[test]
+fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {
+    thread_local!(static OMITS: std::cell::Cell<Option<bool>> = const { std::cell::Cell::new(None) });
+    let mut world = World::new();
+    for _ in 0..2 {
+        world.add_with(|config| config.formats = FormatRange::PREVIOUS_RELEASE);
+        world.run(Duration::from_secs(1));
+    }
+    (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
+    world.connect(1, CONN);
+    world.expect(1, CONN, &[("create table t (id int primary key, v int)", "CREATE TABLE")]);
+    world.nodes[1].drops_outgoing = |body| {
+        if let Body::Request(Request { kind: RequestKind::Execute(request), .. }) = body
+            && matches!(request.mode, ExecutionMode::Batch(_))
+        {
+            OMITS.set(Some(request.omits_templates));
+        }
+        false
+    };
+    for is_finalized in [false, true] {
+        if is_finalized {
+            finalize(&mut world).unwrap();
+            world.run(Duration::from_secs(1));
+        }
+        for _ in 0..2 {
+            let updates = super::batches::pipeline("update t set v = 1 where id = $1", 0..9, false);
+            world.exchange(1, CONN, updates);
+            assert!(world.received(1, CONN, "UPDATE 0"), "{:?}", world.response(1, CONN));
+        }
+        assert_eq!(OMITS.take(), Some(is_finalized));
     }
 }

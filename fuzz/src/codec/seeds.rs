@@ -17,8 +17,9 @@ use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::expr::Expr;
 use basalt_core::message::stream::{Shipment, StreamRef};
 use basalt_core::message::{
-    Body, Envelope, ForwardedStatement, GroupReport, Hello, Join, JoinReply, Msg, Report, Request,
-    RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull, StatementTemplate,
+    Body, Envelope, ExecutionMode, ForwardedRequest, ForwardedStatement, GroupReport, Hello, Join,
+    JoinReply, Msg, Parameters, Report, Request, RequestKind, Response, ResponseKind,
+    SnapshotChunk, SnapshotPull, StatementTemplate,
 };
 use basalt_core::runtime::memory::MemoryUse;
 use basalt_core::runtime::{
@@ -29,7 +30,7 @@ use basalt_core::shard::schema_change::{SchemaChange, StorageOp};
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::snapshot::SnapshotMeta;
 use basalt_core::types::schema::TableRef;
-use basalt_core::types::{RowWrite, SqlType};
+use basalt_core::types::{Datum, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::{REPAIR, encode_expr};
@@ -112,12 +113,13 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         handle: Some(4),
         template: Some(template.into()),
         random_seed: Some([7; 32]),
-        parameters: vec![Some(Bytes::from_static(&[0, 0, 0, 1]))],
+        parameters: Parameters::encode(&[SqlType::Int4], &[Datum::Int4(1)]).unwrap_or_default(),
         backend_pid: 5,
         transaction: Some(progress),
         ..ForwardedStatement::default()
     };
-    let statement = RequestKind::Statement { group, statement };
+    let statement =
+        RequestKind::Execute(ForwardedRequest::new(group, statement, ExecutionMode::Single));
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };
     let accepted = JoinReply::Accepted {
         uuid: Default::default(),

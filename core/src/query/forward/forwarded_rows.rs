@@ -29,7 +29,7 @@ use basalt_session::Interrupt;
 use basalt_types::{Datum, SqlType};
 
 use crate::message::stream::{Shipment, StreamRef, StreamRequest};
-use crate::message::{RequestKind, ResponseKind};
+use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::query::local::streaming::{self, has_final_definitions};
 use crate::query::statement::Statement;
 use crate::rpc::client;
@@ -58,25 +58,23 @@ pub struct Inbox<'a> {
 }
 
 impl<'a> Inbox<'a> {
-    /// Creates the inbox for one `request`, which forwards `statement`. Names it in the request if
-    /// rows can be released to `sink` before the response.
+    /// Creates the inbox for one request, which has `statement` as `forwarded` to a replica of
+    /// `group`. Names it in `forwarded` if rows can be released to `sink` before the response.
     pub fn new(
         instance: &'a InstanceHandle,
         statement: Statement<'a>,
-        request: &mut RequestKind,
+        group: GroupId,
+        forwarded: &mut ForwardedStatement,
         sink: &dyn RowSink,
     ) -> Inbox<'a> {
-        let RequestKind::Statement { group, statement: forwarded } = request else {
-            unreachable!("the request forwards a statement");
-        };
         let (state, transaction) = (instance.borrow(), statement.context.transaction.as_ref());
         let is_streamed = sink.can_release()
             && !matches!(statement.prepared.plan, Plan::Point(_))
-            && !transaction.is_some_and(|own| own.needs_validation_after(*group));
+            && !transaction.is_some_and(|own| own.needs_validation_after(group));
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());
         forwarded.inbox = id.map(|id| StreamRef { instance: state.env.instance_id(), id });
-        let leader_of = forwarded.follower.is_none().then_some(*group);
+        let leader_of = forwarded.follower.is_none().then_some(group);
         Inbox { instance, statement, leader_of, streams, id }
     }
 

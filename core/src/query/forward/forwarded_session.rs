@@ -13,18 +13,22 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{
     Call, Channels, Interrupt, SessionContext, Transaction, depends_on_schema, session_values,
 };
-use basalt_types::{Datum, SqlType, binary_format};
-use bytes::Bytes;
+use basalt_types::{Datum, SqlType};
 
 use crate::errors::starting;
 use crate::memory::state::budgets::Budgets;
-use crate::message::{ForwardedStatement, StatementTemplate};
-use crate::query::planning::{needs_routine_context, prepare_long};
+use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate};
+use crate::query::planning::{needs_routine_context, prepare_long, specialize};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::transport::templates::{ResolvedTemplate, SentTemplates};
-use crate::wait::boxed;
+use crate::txn::commit::roll_back_in_slices;
+use crate::wait::{self, boxed};
+
+/// The cost of routing, resolving or starting one of several statements, as a number of rows in a
+/// time slice.
+const STATEMENT_ROWS: usize = 16;
 
 /// Returns the template of `call`, with its handle in `sent` if it has one.
 pub fn template_of(
@@ -91,21 +95,56 @@ pub struct ResolvedStatement {
     pub params: Vec<Datum>,
 }
 
-/// Reconstructs the session of a forwarded statement and plans it, first catching up with the ring
-/// if the sender's catalog is newer.
+/// Returns the session and the plan of each statement of `request`, after rolling back the statements
+/// that its transaction has abandoned.
 ///
 /// # Errors
-/// [`SqlError::table_changed`] if the plan uses other definitions than the sender's, because the
+/// [`SqlError::table_changed`] if a plan uses other definitions than the sender's, because the
 /// client relies on the sender's column descriptions. [`SqlError::other_release`] if the sender
 /// has inferred other result types, or has accepted syntax that this instance does not.
-pub async fn resolve(
+pub async fn resolve_all(
+    instance: &InstanceHandle,
+    request: &ForwardedRequest,
+    interrupt: &Interrupt,
+) -> SqlResult<Vec<ResolvedStatement>> {
+    let progress = request.statements.first().and_then(|first| first.transaction);
+    if let Some(progress) = progress.filter(|_| !request.is_for_follower()) {
+        roll_back_in_slices(instance, progress).await;
+    }
+    let mut statements = Vec::with_capacity(request.statements.len());
+    for forwarded in request.statements.iter() {
+        if !statements.is_empty() {
+            charge_statement(instance).await;
+        }
+        let mut resolved = resolve(instance, forwarded, interrupt).await?;
+        // The parameters of a batch belong to its executions.
+        if !matches!(request.mode, ExecutionMode::Batch(_)) {
+            let ResolvedStatement { context, prepared, params } = &resolved;
+            if let Some(better) = specialize(instance, context, prepared, params, interrupt).await {
+                resolved.prepared = better;
+            }
+        }
+        statements.push(resolved);
+    }
+    Ok(statements)
+}
+
+/// Charges one of several statements to the turn, and yields if that ends its time slice.
+pub async fn charge_statement(instance: &InstanceHandle) {
+    instance.borrow().env.scheduler.rows_this_turn.update(|rows| rows + STATEMENT_ROWS);
+    wait::yield_if_slice_spent(instance).await;
+}
+
+/// Reconstructs the session of a forwarded statement and plans it, first catching up with the ring
+/// if the sender's catalog is newer. Has the errors of [`resolve_all`].
+async fn resolve(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
     interrupt: &Interrupt,
 ) -> SqlResult<ResolvedStatement> {
     let template = forwarded.template.as_deref();
     let template = template.ok_or_else(|| SqlError::internal("the statement has no template"))?;
-    let params = decode_parameters(&template.parameter_types, &forwarded.parameters)?;
+    let params = forwarded.parameters.decode(&template.parameter_types)?;
     let is_behind = instance.borrow().replicas.is_catalog_behind();
     let renewed = if is_behind {
         boxed(|| wait_for_known_catalog(instance, interrupt)).await
@@ -124,11 +163,12 @@ pub async fn resolve(
     Ok(ResolvedStatement { context, prepared, params })
 }
 
-/// Returns what [`resolve`] would, or `None` if that would have to wait, to plan or to fail.
+/// Returns the session and the generic plan of `forwarded`, or `None` if [`resolve_all`] would have
+/// to wait, to plan or to fail.
 pub fn try_resolve(state: &mut State, forwarded: &ForwardedStatement) -> Option<ResolvedStatement> {
     let template = forwarded.template.as_deref().filter(|_| !state.replicas.is_catalog_behind())?;
     let (context, prepared) = remembered(state, forwarded, template)?;
-    let params = decode_parameters(&template.parameter_types, &forwarded.parameters).ok()?;
+    let params = forwarded.parameters.decode(&template.parameter_types).ok()?;
     Some(ResolvedStatement { context, prepared, params })
 }
 
@@ -160,14 +200,6 @@ async fn plan(
         *place = Some(ResolvedTemplate { plan: Arc::downgrade(&prepared), ..resolved });
     }
     Ok((Rc::new(context), prepared))
-}
-
-/// Decodes the binary `values` of parameters that have these `types`. `None` is NULL.
-pub fn decode_parameters(types: &[SqlType], values: &[Option<Bytes>]) -> SqlResult<Vec<Datum>> {
-    let decode = |(ty, value): (&SqlType, &Option<Bytes>)| {
-        value.as_ref().map_or(Ok(Datum::Null), |bytes| binary_format::decode(*ty, bytes))
-    };
-    types.iter().zip(values).map(decode).collect()
 }
 
 /// Returns the session and plan of an earlier execution of `forwarded`, if they are still valid.

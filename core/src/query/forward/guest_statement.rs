@@ -6,7 +6,7 @@
 //!                                                               └► Unfinished ─► Committing or Ended
 //! ```
 //! [`try_start`] takes the first two steps if neither has to wait, and [`finish`] takes the others.
-//! [`run`] takes all of them, and waits wherever it has to.
+//! [`run`] continues a statement whose first step has had to wait.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlState};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{RowSink, Spool};
 use basalt_plan::Prepared;
@@ -24,13 +24,13 @@ use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
 
 use super::forwarded_rows::Outbox;
-use super::forwarded_session::{ResolvedStatement, resolve, try_resolve};
+use super::forwarded_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
 use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind};
 use crate::query::local::attempt::StatementResult;
 use crate::query::local::{self, on_follower};
-use crate::query::planning::{Specialization, specialize};
+use crate::query::planning::Specialization;
 use crate::query::statement::Statement;
 use crate::query::statement::receipt_source::ReceiptSource;
 use crate::query::statement::side_effects::SideEffects;
@@ -38,8 +38,6 @@ use crate::query::write_size;
 use crate::rpc::row_codec::ResultWriter;
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
-use crate::txn::commit::roll_back_in_slices;
-use crate::txn::reads::follower_read_index::catch_up_with_catalog;
 use crate::txn::reads::read_age::position_report;
 use crate::wait::boxed;
 
@@ -53,20 +51,21 @@ pub enum Progress {
     Unfinished(Box<GuestStatement>),
 }
 
-/// Executes a statement forwarded by another instance, and returns the response once everything
-/// that it reflects is committed. `id` identifies an autocommit write in the log.
+/// Executes a statement forwarded by another instance, whose session and plan are `resolved`. Returns
+/// the response once everything that it reflects is committed. `id` identifies an autocommit write in
+/// the log.
 pub async fn run(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    resolved: ResolvedStatement,
     id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let progress = match plan(instance, forwarded, interrupt).await {
-        Ok(Some(resolved)) => start(instance, forwarded, id, resolved, interrupt),
-        Ok(None) => return ResponseKind::NotLeader(None),
-        Err(error) => return ResponseKind::Failed(error),
-    };
-    finish(instance, progress, interrupt).await
+    if resolved.prepared.procedural.is_some() {
+        // The sender would not have forwarded a statement that it knew to run user code.
+        return ResponseKind::Failed(SqlError::table_changed());
+    }
+    finish(instance, start(instance, forwarded, id, resolved, interrupt), interrupt).await
 }
 
 /// Starts a statement on the leader as [`run`] does. Returns `None`, with no rows changed, if the
@@ -129,32 +128,6 @@ pub async fn finish(
             }
         };
     }
-}
-
-/// Returns the session and the best plan for a forwarded statement, or `None` if this instance
-/// cannot serve it as the follower that it is meant for.
-async fn plan(
-    instance: &InstanceHandle,
-    forwarded: &ForwardedStatement,
-    interrupt: &Interrupt,
-) -> SqlResult<Option<ResolvedStatement>> {
-    if forwarded.follower.is_some() {
-        // Planning would wait for the catalog as long as for a leader, although another replica can
-        // serve a follower's read.
-        if !boxed(|| catch_up_with_catalog(instance, interrupt)).await {
-            return interrupt.check().map(|()| None);
-        }
-    } else if let Some(progress) = forwarded.transaction {
-        roll_back_in_slices(instance, progress).await;
-    }
-    let ResolvedStatement { context, prepared, params } =
-        resolve(instance, forwarded, interrupt).await?;
-    if prepared.procedural.is_some() {
-        // The sender would not have forwarded a statement that it knew to run user code.
-        return Err(SqlError::table_changed());
-    }
-    let better = specialize(instance, &context, &prepared, &params, interrupt).await;
-    Ok(Some(ResolvedStatement { context, prepared: better.unwrap_or(prepared), params }))
 }
 
 /// Makes the first attempt at `forwarded`, whose session and plan are `resolved`.
@@ -354,7 +327,7 @@ impl PendingResponse {
 
 /// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session would.
 /// Returns `Pending`, without side effects, if it needs more than one time slice or must wait.
-fn try_execute(
+pub fn try_execute(
     state: &mut State,
     prepared: &Arc<Prepared>,
     statement: Statement<'_>,

@@ -8,41 +8,25 @@ pub mod guest_statement;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, limits};
 use basalt_session::Call;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
-use basalt_types::{Datum, SqlType, binary_format};
-use bytes::Bytes;
 
 use self::forwarded_session::template_of;
 use super::planning::needs_routine_context;
 use super::statement::side_effects::SideEffects;
-use crate::message::{ForwardedStatement, RequestKind};
+use crate::message::{
+    ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters, RequestKind,
+};
 use crate::state::InstanceHandle;
 
-/// Builds the request that forwards a statement to the leader of `group`.
+/// Returns the request that runs `statement`, which has no user code, on a replica of `group`.
+#[inline]
+pub fn request(group: GroupId, statement: ForwardedStatement) -> RequestKind {
+    RequestKind::Execute(ForwardedRequest::new(group, statement, ExecutionMode::Single))
+}
+
+/// Describes `call` for a replica of `group`.
 ///
 /// # Errors
 /// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
-pub fn build_request(
-    instance: &InstanceHandle,
-    group: GroupId,
-    call: &Call<'_>,
-    effects: &SideEffects,
-) -> SqlResult<RequestKind> {
-    Ok(RequestKind::Statement { group, statement: describe(instance, group, call, effects)? })
-}
-
-/// Returns the binary value of each parameter of `call`, with `None` for NULL.
-pub fn encode_parameters(call: &Call<'_>) -> SqlResult<Vec<Option<Bytes>>> {
-    let encode = |(ty, value): (&SqlType, &Datum)| {
-        if value.is_null() {
-            return Ok(None);
-        }
-        let mut out = Vec::new();
-        binary_format::encode(*ty, value, &mut out).map(|()| Some(out.into()))
-    };
-    call.prepared.params.iter().zip(call.params).map(encode).collect()
-}
-
-/// Returns the statement in the request of [`build_request`], which has the same errors.
 pub fn describe(
     instance: &InstanceHandle,
     group: GroupId,
@@ -63,9 +47,8 @@ pub fn describe(
             SqlError::unsupported(feature).with_hint("Query the view in a separate statement.")
         );
     }
-    let parameters = encode_parameters(call)?;
-    let sizes = parameters.iter().map(|value| value.as_ref().map_or(0, Bytes::len));
-    check_forwarded_size(call.prepared.text.len() + sizes.sum::<usize>())?;
+    let parameters = Parameters::encode(&call.prepared.params, call.params)?;
+    check_forwarded_size(call.prepared.text.len() + parameters.bytes())?;
     // A plan does not cover the statements of the routines that it calls.
     let reads_channels =
         call.prepared.access.effects.reads_channels || needs_routine_context(call.prepared);

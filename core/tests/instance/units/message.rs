@@ -31,10 +31,11 @@ use basalt_core::internals::{
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
-    Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope, FollowerRequest,
-    ForwardedStatement, GroupReport, Hello, Join, JoinReply, Lookup, LookupKind, LookupResult, Msg,
-    QuerySnapshot, ReadIndex, Report, Request, RequestKind, Response, ResponseKind, ShardRequest,
-    Signal, SignalOutcome, SnapshotCoverage, SnapshotPosition, StatementTemplate, WaitingSession,
+    Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope, ExecutionMode,
+    FollowerRequest, ForwardedRequest, ForwardedStatement, GroupReport, Hello, Join, JoinReply,
+    Lookup, LookupKind, LookupResult, Msg, Parameters, QuerySnapshot, ReadIndex, Report, Request,
+    RequestKind, Response, ResponseKind, ShardRequest, Signal, SignalOutcome, SnapshotCoverage,
+    SnapshotPosition, StatementTemplate, WaitingSession,
 };
 
 /// The tag of a request on the wire.
@@ -346,12 +347,13 @@ fn every_body_round_trips() {
         group_founder: InstanceId(2),
         addresses: vec![(InstanceId(1), "a:1".into())],
     }));
+    let values = [basalt_types::Datum::Int4(1), basalt_types::Datum::Null];
     round_trip(Body::Request(Request {
         id: 4,
         boot: Some(BootId(u64::MAX)),
-        kind: RequestKind::Statement {
-            group: GroupId(1),
-            statement: ForwardedStatement {
+        kind: RequestKind::Execute(ForwardedRequest::new(
+            GroupId(1),
+            ForwardedStatement {
                 random_seed: Some([7; 32]),
                 handle: Some(u64::MAX),
                 template: Some(std::sync::Arc::new(StatementTemplate {
@@ -366,7 +368,7 @@ fn every_body_round_trips() {
                     definitions: vec![CatalogVersion(300)],
                     result_types: 7,
                 })),
-                parameters: vec![Some(Bytes::from_static(&[0, 0, 0, 1])), None],
+                parameters: Parameters::encode(&[SqlType::Int4; 2], &values).unwrap(),
                 backend_pid: 77,
                 statement_time: Some(-5),
                 channels: vec!["jobs".into()],
@@ -376,7 +378,8 @@ fn every_body_round_trips() {
                 follower: Some(QuerySnapshot::NewTransaction),
                 inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
             },
-        },
+            ExecutionMode::Single,
+        )),
     }));
     round_trip(Body::Request(Request {
         id: 5,

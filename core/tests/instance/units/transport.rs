@@ -142,15 +142,17 @@ mod templates {
         OVERHEAD_BYTES, RECEIVED_BYTES_MAX, ReceivedTemplates, SENT_BYTES_MAX, SentTemplates,
         TEMPLATE_BYTES_MAX, VARIANTS_MAX,
     };
-    use basalt_core::message::{ForwardedStatement, RequestKind, StatementTemplate};
+    use basalt_core::message::{
+        ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate,
+    };
 
     fn template(sql: String) -> Arc<StatementTemplate> {
         Arc::new(StatementTemplate { sql, ..StatementTemplate::default() })
     }
 
-    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> RequestKind {
+    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> ForwardedRequest {
         let statement = ForwardedStatement { handle, template, ..ForwardedStatement::default() };
-        RequestKind::Statement { group: GroupId(1), statement }
+        ForwardedRequest::new(GroupId(1), statement, ExecutionMode::Single)
     }
 
     /// Returns the number of templates that a search for `query_id` examines.
@@ -168,11 +170,12 @@ mod templates {
         let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
         let (sender, other) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
         let select = template("SELECT 1".into());
-        let complete = request(sent.insert(5, select.clone()), Some(select));
-        let (mut first, mut second) = (complete.clone(), complete.clone());
-        assert!(sent.abbreviate(InstanceId(2), &mut first).is_none());
-        assert_eq!(sent.abbreviate(InstanceId(2), &mut second).as_deref(), Some(&complete));
-        assert!(sent.abbreviate(InstanceId(3), &mut complete.clone()).is_none());
+        let handle = sent.insert(5, select.clone());
+        let complete = request(handle, Some(select));
+        let (mut first, mut second) = (complete.clone(), request(handle, None));
+        assert!(!sent.record_sent(InstanceId(2), &complete));
+        assert!(sent.record_sent(InstanceId(2), &complete));
+        assert!(!sent.record_sent(InstanceId(3), &complete));
         assert!(!received.complete(&sender, &mut second));
         assert!(received.complete(&sender, &mut first));
         assert!(!received.complete(&other, &mut second));
