@@ -114,19 +114,24 @@ impl MetricsCollector {
     }
 
     /// Counts and returns the size of a request or response that serves a statement, and returns
-    /// `None` for any other `body`. The size is measured by encoding it, because the host passes
-    /// messages within one process as values.
+    /// `None` for any other `body`. The host passes messages within one process as values, so the size
+    /// is estimated, or measured by encoding the body.
     pub fn record_bytes(&mut self, body: &Body) -> Option<usize> {
         if !body.is_rpc() || !serves_statement(body) {
             return None;
         }
+        let bytes = body.estimated_bytes().unwrap_or_else(|| self.encoded_bytes(body));
+        self.metrics.routing.request_bytes += bytes as u64;
+        Some(bytes)
+    }
+
+    fn encoded_bytes(&mut self, body: &Body) -> usize {
         self.encoding =
             format::append_frame(std::mem::take(&mut self.encoding), |w| body.write_rpc(w));
         let bytes = self.encoding.len();
-        self.metrics.routing.request_bytes += bytes as u64;
         self.encoding.clear();
         self.encoding.shrink_to(ENCODING_BYTES_KEPT);
-        Some(bytes)
+        bytes
     }
 
     /// Returns the load of the recent periods, oldest first.

@@ -165,10 +165,11 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         RequestKind::Stream(_) => return Some(ProtocolStep::Read),
         RequestKind::ReadIndex { .. } => return Some(ProtocolStep::Read),
         RequestKind::SnapshotPosition { .. } => return Some(ProtocolStep::Snapshot),
-        RequestKind::Shard { request, .. }
-        | RequestKind::Follower { request: FollowerRequest::Execute { request, .. }, .. } => {
-            request
-        }
+        RequestKind::Shard { request, .. } => request,
+        RequestKind::Follower { request, .. } => match &**request {
+            FollowerRequest::Execute { request, .. } => request,
+            _ => return None,
+        },
         _ => return None,
     };
     let is_commit =

@@ -90,7 +90,7 @@ pub async fn dispatch(
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
-            boxed(|| follower::handle_request(instance, group, request, interrupt)).await
+            boxed(|| follower::handle_request(instance, group, *request, interrupt)).await
         }
         RequestKind::WaitRingApplied { index } => {
             boxed(|| wait_ring_applied(instance, index)).await

@@ -770,7 +770,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
             result: boxed(|| ddl::command::alter_system(instance, call)).await,
             barrier: None,
         },
-        _ => match boxed(|| run_and_finish(instance, call, &effects, &remote_route, rows)).await {
+        _ => match run_and_finish(instance, call, &effects, &remote_route, rows).await {
             ExecutionResult::Local(local_result, barrier) => {
                 let mut outcome =
                     outcome(&mut instance.borrow_mut().env, local_result, barrier, call, began);

@@ -8,7 +8,9 @@ use std::time::Duration;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_session::retry::{RetryPolicy, RetryScope};
-use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
+use basalt_session::{
+    Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, SessionChanges, Tag,
+};
 
 use super::dispatch::Outcome::{
     BucketMoving, Deposed, FollowersDeclined, NeedsCoordinator, NoResponse, NotExecuted, NotLeader,
@@ -19,9 +21,9 @@ use super::route_feedback::check_forwarding;
 use crate::ddl;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
-use crate::message::ResponseKind;
+use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
 use crate::query::distributed::coordinator;
-use crate::query::forward::forwarded_rows::Inbox;
+use crate::query::forward::forwarded_rows::{Inbox, column_count};
 use crate::query::local::attempt::StatementResult;
 use crate::query::route::Route;
 use crate::query::sequences::remote_sequences::check_sequence_unchanged;
@@ -33,7 +35,7 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
 use crate::query::{forward, local};
 use crate::replicas::Replicas;
-use crate::rpc::client;
+use crate::rpc::client::PendingCall;
 use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
@@ -154,7 +156,7 @@ pub(super) async fn run(
     }
 }
 
-impl Dispatcher<'_> {
+impl<'a> Dispatcher<'a> {
     fn choose_route(&self) -> SqlResult<Placement> {
         self.call.interrupt.check()?;
         let state = self.instance.borrow();
@@ -257,41 +259,65 @@ impl Dispatcher<'_> {
         Ok(Break(ExecutionResult::remote(result, statement.side_effects)))
     }
 
+    /// Returns the request for the leader of `group`, which the caller must then send.
+    #[inline]
+    fn request(&self, group: GroupId) -> SqlResult<ForwardedRequest> {
+        let Dispatcher { instance, call, statement, .. } = *self;
+        let request = forward::request(instance, group, call, statement.side_effects)?;
+        // Even a statement that fails can leave row locks on the leader.
+        if let Some(transaction) = &call.context.transaction {
+            transaction.record_request(group);
+        }
+        Ok(request)
+    }
+
+    /// Sends the statement, which commits nothing, to the leader of `group`. Returns the inbox for its
+    /// first `rows`, and the call.
+    fn send(
+        &mut self,
+        group: GroupId,
+        rows: &dyn RowSink,
+    ) -> SqlResult<(Inbox<'a>, PendingCall<'a>)> {
+        let Dispatcher { instance, statement, .. } = *self;
+        let mut request = self.request(group)?;
+        // A lost message must leave time for a retry. The retry itself may take until the
+        // deadline, in case the leader or the network is merely slow.
+        let timeout =
+            if self.attempts.has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
+        let deadline = self.attempts.deadline.at().min(instance.borrow().env.now.mono + timeout);
+        self.attempts.silent_until = deadline;
+        let inbox = Inbox::new(instance, statement, &mut request, rows);
+        let request = RequestKind::Execute(request);
+        Ok((inbox, PendingCall::to_leader(instance, group, request, deadline)))
+    }
+
     async fn forward(&mut self, group: GroupId, rows: &mut dyn RowSink) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let Attempts { commits, deadline, has_lost_response, .. } = self.attempts;
-        let deadline = deadline.at();
+        let commits = self.attempts.commits;
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut forwarded = forward::describe(instance, group, call, statement.side_effects)?;
-        // Even a statement that fails can leave row locks on the leader.
-        call.context.transaction.iter().for_each(|transaction| transaction.record_request(group));
-        let response = if commits {
-            let request = forward::request(group, forwarded);
+        let mut response = if commits {
+            let request = RequestKind::Execute(self.request(group)?);
+            let deadline = self.attempts.deadline.at();
             boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
                 .await
         } else {
-            // A lost message must leave time for a retry. The retry itself may take until the
-            // deadline, in case the leader or the network is merely slow.
-            let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
-            let deadline = deadline.min(instance.borrow().env.now.mono + timeout);
-            self.attempts.silent_until = deadline;
-            let inbox = Inbox::new(instance, statement, group, &mut forwarded, rows);
-            let request = forward::request(group, forwarded);
-            let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
+            let (inbox, pending) = self.send(group, rows)?;
             let pending = pin!(unless_interrupted(call.interrupt, pending));
             match inbox.receive_until(pending, call.interrupt, rows).await {
+                Ok(response) => response,
                 Err(error) if error.state == SqlState::SerializationFailure => {
                     rows.restart();
                     return Ok(Continue(RowsLost(group)));
                 }
-                response => response?,
+                Err(error) => return Err(error),
             }
         };
-        if !matches!(response, Some(RpcOutcome::Response(ResponseKind::Rows { .. }))) {
-            rows.restart();
+        if let Some(RpcOutcome::Response(response @ ResponseKind::Rows { .. })) = &mut response {
+            return self.receive_rows(group, response, rows).await;
         }
+        rows.restart();
         let Some(response) = response else {
             // The request was already sent, so a write may have been executed despite the
             // interrupt.
@@ -303,9 +329,6 @@ impl Dispatcher<'_> {
                 .unwrap_or_else(outcome_unknown));
         };
         match response {
-            RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
-                self.receive_rows(group, response, rows).await
-            }
             RpcOutcome::Response(ResponseKind::Failed(error)) => self.receive_error(group, error),
             RpcOutcome::Response(ResponseKind::FailedWithSequences(error, sequences)) => {
                 *statement.side_effects.change_sequences(call.context) = sequences;
@@ -320,21 +343,25 @@ impl Dispatcher<'_> {
     async fn receive_rows(
         &self,
         group: GroupId,
-        mut response: ResponseKind,
+        response: &mut ResponseKind,
         rows: &mut dyn RowSink,
     ) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let ResponseKind::Rows { types, rows: result, changes, report, .. } = &mut response else {
+        let ResponseKind::Rows { rows: result, changes, report, .. } = response else {
             return Err(SqlError::internal("unexpected response type"));
         };
         instance.borrow_mut().observe_report(group, *report);
         // Repeat the statement's changes to its session first, because they can affect the format
         // of its rows.
-        let applied = std::mem::take(changes)
-            .apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement));
+        let applied = if *changes == SessionChanges::default() {
+            Ok(())
+        } else {
+            changes.apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement))
+        };
         // A cancellation comes too late for a write that has committed.
         let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
-        let delivered = applied.and(read_result(instance, result, types, interrupt, rows).await);
+        let (result, columns) = (std::mem::take(result), column_count(call.prepared));
+        let delivered = applied.and(read_result(instance, result, columns, interrupt, rows).await);
         if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure) {
             rows.restart();
             return Ok(Continue(RowsLost(group)));
@@ -401,13 +428,14 @@ fn process_response(
     call: &Call<'_>,
     effects: &SideEffects,
     group: GroupId,
-    response: ResponseKind,
+    response: &mut ResponseKind,
     delivered: SqlResult<()>,
 ) -> SqlResult<CommandCompletion> {
     let ResponseKind::Rows { tag, count, warnings, sequences, report, .. } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
-    if let Some(sequences) = sequences {
+    let (tag, count, report, warnings) = (*tag, *count, *report, std::mem::take(warnings));
+    if let Some(sequences) = sequences.take() {
         *effects.change_sequences(call.context) = sequences;
     }
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {

@@ -27,9 +27,9 @@ use super::message::QuerySnapshot;
 use super::state::FollowerState;
 use super::state::selection::nearest_replicas;
 use crate::env::Env;
-use crate::message::ResponseKind;
+use crate::message::{RequestKind, ResponseKind};
 use crate::query::forward;
-use crate::query::forward::forwarded_rows::Inbox;
+use crate::query::forward::forwarded_rows::{Inbox, column_count};
 use crate::query::local::on_follower;
 use crate::query::local::on_follower::is_snapshot_query;
 use crate::query::route::Route;
@@ -426,10 +426,10 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut forwarded = forward::describe(instance, group, call, statement.side_effects)?;
-        forwarded.follower = Some(snapshot);
-        let inbox = Inbox::new(instance, statement, group, &mut forwarded, rows);
-        let pending = call_follower(instance, follower, group, forward::request(group, forwarded));
+        let mut request = forward::request(instance, group, call, statement.side_effects)?;
+        request.statement_mut().follower = Some(snapshot);
+        let inbox = Inbox::new(instance, statement, &mut request, rows);
+        let pending = call_follower(instance, follower, group, RequestKind::Execute(request));
         let pending = std::pin::pin!(unless_interrupted(call.interrupt, pending));
         let response = inbox.receive_until(pending, call.interrupt, rows).await?;
         call.interrupt.check()?;
@@ -437,10 +437,9 @@ impl<'a> FollowerRouter<'a> {
             None => Ok(None),
             Some(ResponseKind::Failed(error)) if error.is_other_release() => Ok(None),
             Some(ResponseKind::Failed(error)) => Err(error),
-            Some(ResponseKind::Rows {
-                tag, count, types, rows: found, warnings, changes, ..
-            }) => {
-                match read_result(instance, &found, &types, call.interrupt, rows).await {
+            Some(ResponseKind::Rows { tag, count, rows: found, warnings, changes, .. }) => {
+                let columns = column_count(call.prepared);
+                match read_result(instance, found, columns, call.interrupt, rows).await {
                     // The follower has failed while it streamed the rows.
                     Err(error) if error.state == SqlState::SerializationFailure => {
                         rows.restart();

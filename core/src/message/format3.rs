@@ -5,6 +5,8 @@
 
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
+use basalt_plan::Prepared;
+use basalt_types::SqlType;
 
 use super::forwarded::{ExecutionMode, ForwardedBatch, ForwardedRequest, ForwardedStatement};
 
@@ -56,4 +58,16 @@ pub(super) fn read_request(tag: u8, r: &mut Reader) -> CodecResult<ForwardedRequ
 #[inline]
 pub fn needs_templates(request: &ForwardedRequest, format: FormatVersion) -> bool {
     format < WITHOUT_RELEASE_0_2 && matches!(request.mode, ExecutionMode::Batch(_))
+}
+
+/// Returns the column types that the response to `prepared` must list in a cluster in `format`.
+/// Release 0.2 takes the number of columns from them, and later ones from their own plan.
+#[inline]
+pub fn result_types(prepared: &Prepared, format: FormatVersion) -> Vec<SqlType> {
+    match &prepared.columns {
+        Some(columns) if format < WITHOUT_RELEASE_0_2 => {
+            columns.iter().map(|column| column.ty).collect()
+        }
+        _ => Vec::new(),
+    }
 }

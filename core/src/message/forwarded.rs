@@ -57,6 +57,11 @@ impl ForwardedRequest {
         ForwardedRequest { group, statements: statements.into(), mode, omits_templates: false }
     }
 
+    /// Returns the first statement for modification.
+    pub fn statement_mut(&mut self) -> &mut ForwardedStatement {
+        &mut Arc::make_mut(&mut self.statements)[0]
+    }
+
     /// Returns whether the request is addressed to a follower.
     #[inline]
     pub fn is_for_follower(&self) -> bool {

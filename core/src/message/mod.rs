@@ -41,6 +41,7 @@ use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire,
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
+use basalt_session::SessionChanges;
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -49,6 +50,13 @@ pub use crate::cluster_clock::{ClockCorrection, ClockReading};
 
 const REQUEST: u8 = 4;
 const RESPONSE: u8 = 5;
+
+/// The typical encoded sizes, in bytes, of a request for a statement without its parameters, of the
+/// progress of its transaction, of the ID of a write, and of a response without its rows.
+const STATEMENT_BYTES: usize = 44;
+const PROGRESS_BYTES: usize = 32;
+const WRITE_ID_BYTES: usize = 20;
+const RESULT_BYTES: usize = 32;
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -177,6 +185,32 @@ impl Body {
     /// Returns whether this is an RPC request or response.
     pub fn is_rpc(&self) -> bool {
         matches!(self, Body::Request(_) | Body::Response(_))
+    }
+
+    /// Returns the approximate encoded size of a single statement that is named by its handle, or of
+    /// its rows. Returns `None` for any other body, and if a rare field could make it much larger.
+    #[inline]
+    pub fn estimated_bytes(&self) -> Option<usize> {
+        match self {
+            Body::Request(Request { kind, .. }) => {
+                let request = kind.forwarded().filter(|request| request.omits_templates)?;
+                let (ExecutionMode::Single, [statement]) = (&request.mode, &*request.statements)
+                else {
+                    return None;
+                };
+                let is_plain = statement.channels.is_empty() && statement.sequences.is_none();
+                let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
+                let id = kind.write_id().map_or(0, |_| WRITE_ID_BYTES);
+                is_plain.then_some(STATEMENT_BYTES + progress + id + statement.parameters.bytes())
+            }
+            Body::Response(Response {
+                kind: ResponseKind::Rows { types, rows, warnings, sequences: None, changes, .. },
+                ..
+            }) if warnings.is_empty() && *changes == SessionChanges::default() => {
+                Some(RESULT_BYTES + types.len() + rows.first.len())
+            }
+            _ => None,
+        }
     }
 
     /// Writes the tag and the fields of a request or response.

@@ -80,7 +80,7 @@ pub enum RequestKind {
     /// A request for a follower of `group` that takes part in a distributed query.
     Follower {
         group: GroupId,
-        request: FollowerRequest,
+        request: Box<FollowerRequest>,
     },
     /// Responds once the recipient, which need not be the leader, has applied the ring log up to
     /// `index`.

@@ -14,12 +14,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, GroupId, SqlResult, TableId, TierBuckets};
-use basalt_exec::key_encoding::locate;
+use basalt_exec::key_encoding;
 use basalt_exec::{
     Execution, Memory, NullSink, PointStatement, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
-use basalt_plan::Plan;
+use basalt_expr::Expr;
 use basalt_plan::catalog::VirtualTable;
+use basalt_plan::{Plan, PointPlan};
 use basalt_session::follower_reads::ReadPreference;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -91,13 +92,29 @@ fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> 
         return Some(Route::Several);
     }
     let bucket = match &prepared.plan {
-        Plan::Point(plan) => {
-            locate(&plan.table, &plan.key, statement.params, &mut Vec::new()).ok()?
-        }
+        Plan::Point(plan) => point_bucket(plan, statement.params),
         _ => PointStatement::of(prepared)?.bucket(statement.params),
     };
     let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
     Some(Route::One(replicas.bucket_map.owner(bucket)))
+}
+
+/// Returns the bucket of the row that `plan` looks up with `params`, without encoding its key.
+/// Returns `None` if a part of the key is NULL.
+fn point_bucket(plan: &PointPlan, params: &[Datum]) -> Option<BucketId> {
+    let value_at = |position: usize| match &plan.key[position] {
+        Expr::Constant { value, .. } => value,
+        Expr::Param { index, .. } => params.get(*index).unwrap_or(&Datum::Null),
+        _ => &Datum::Null,
+    };
+    if (0..plan.key.len()).any(|position| value_at(position).is_null()) {
+        return None;
+    }
+    let value_of = |column| {
+        let position = plan.table.primary_key.iter().position(|key| *key == column);
+        value_at(position.expect("the primary key contains the distribution columns"))
+    };
+    key_encoding::bucket(&plan.table, value_of).ok()
 }
 
 /// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE READ`

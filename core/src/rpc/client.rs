@@ -5,7 +5,8 @@
 //! its `Handler` directly.
 
 use std::cell::Cell;
-use std::pin::pin;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError};
@@ -130,17 +131,7 @@ pub async fn call_leader_once(
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let leader = {
-        let state = instance.borrow();
-        state
-            .rpc
-            .presumed_leader(&state.replicas, group)
-            .filter(|id| *id != state.env.instance_id())
-    };
-    match leader {
-        Some(leader) => call_instance(instance, leader, group, kind, deadline).await,
-        None => RpcOutcome::NotExecuted,
-    }
+    PendingCall::to_leader(instance, group, kind, deadline).await
 }
 
 /// Sends a request to the presumed leader of `group` without retrying, and cancels it if
@@ -153,13 +144,7 @@ pub async fn call_leader_interruptible(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
-    let leader = {
-        let state = &*instance.borrow();
-        let leader = state.rpc.presumed_leader(&state.replicas, group);
-        leader.filter(|id| *id != state.env.instance_id())
-    };
-    let Some(leader) = leader else { return Some(RpcOutcome::NotExecuted) };
-    call_instance_interruptible(instance, leader, group, kind, deadline, interrupt).await
+    PendingCall::to_leader(instance, group, kind, deadline).or_cancel(interrupt).await
 }
 
 /// Sends a request about `group` to the instance `to`, as [`call_leader_interruptible`] does.
@@ -171,26 +156,7 @@ pub async fn call_instance_interruptible(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
-    let is_statement = is_statement(&kind);
-    let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
-        return Some(note_redirect(instance, to, group, RpcOutcome::NotExecuted));
-    };
-    let mut completion = pin!(completion);
-    if let Some(outcome) = wait::unless_interrupted(interrupt, &mut completion).await {
-        let outcome = outcome.unwrap_or(RpcOutcome::Unknown);
-        if is_statement && matches!(outcome, RpcOutcome::Unknown) {
-            guard.send_cancel(&mut instance.borrow_mut());
-        }
-        return Some(note_redirect(instance, to, group, outcome));
-    }
-    let timer = {
-        let state = &mut *instance.borrow_mut();
-        state.rpc.requests.interrupt(guard.id);
-        guard.send_cancel(state);
-        let at = state.env.now.mono + CANCEL_TIMEOUT;
-        state.env.deadline(at)
-    };
-    with_timeout(completion, timer).await
+    PendingCall::to_instance(instance, to, group, kind, deadline).or_cancel(interrupt).await
 }
 
 /// Sends a request to one instance without retrying. `group` is the Raft group that the request
@@ -202,21 +168,88 @@ pub async fn call_instance(
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let is_statement = is_statement(&kind);
-    let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
-        return note_redirect(instance, to, group, RpcOutcome::NotExecuted);
-    };
-    let outcome = completion.await.unwrap_or(RpcOutcome::Unknown);
-    if is_statement && matches!(outcome, RpcOutcome::Unknown) {
-        guard.send_cancel(&mut instance.borrow_mut());
-    }
-    note_redirect(instance, to, group, outcome)
+    PendingCall::to_instance(instance, to, group, kind, deadline).await
 }
 
-/// Returns whether `kind` is a statement that commits nothing. If its response is lost, it must be
-/// canceled, because it could keep running and its session can no longer cancel it.
-fn is_statement(kind: &RequestKind) -> bool {
-    matches!(kind, RequestKind::Execute(_))
+/// A request that has been sent without retrying, as a future for its outcome. It is far smaller
+/// than the request, which the future of an `async` function would contain.
+pub struct PendingCall<'a> {
+    group: GroupId,
+    /// Whether the request has statements that commit nothing. If its response is lost, it must be
+    /// canceled, because it could keep running and its session can no longer cancel it.
+    is_statement: bool,
+    /// The request, or `None` if it could not be sent.
+    sent: Option<(RequestGuard<'a>, Completion<RpcOutcome>)>,
+}
+
+impl<'a> PendingCall<'a> {
+    /// Sends a request to the presumed leader of `group`, unless none is known or this instance is
+    /// the leader.
+    #[inline]
+    pub fn to_leader(
+        instance: &'a InstanceHandle,
+        group: GroupId,
+        kind: RequestKind,
+        deadline: Mono,
+    ) -> PendingCall<'a> {
+        let leader = {
+            let state = &*instance.borrow();
+            let leader = state.rpc.presumed_leader(&state.replicas, group);
+            leader.filter(|id| *id != state.env.instance_id())
+        };
+        match leader {
+            Some(leader) => PendingCall::to_instance(instance, leader, group, kind, deadline),
+            None => PendingCall { group, is_statement: false, sent: None },
+        }
+    }
+
+    #[inline]
+    fn to_instance(
+        instance: &'a InstanceHandle,
+        to: InstanceId,
+        group: GroupId,
+        kind: RequestKind,
+        deadline: Mono,
+    ) -> PendingCall<'a> {
+        let is_statement = matches!(kind, RequestKind::Execute(_));
+        let sent = start_request(instance, to, group, kind, deadline);
+        if sent.is_none() {
+            note_redirect(instance, to, group, &RpcOutcome::NotExecuted);
+        }
+        PendingCall { group, is_statement, sent }
+    }
+
+    /// Awaits the outcome as [`call_leader_interruptible`] does.
+    async fn or_cancel(mut self, interrupt: &Interrupt) -> Option<RpcOutcome> {
+        if let Some(outcome) = wait::unless_interrupted(interrupt, &mut self).await {
+            return Some(outcome);
+        }
+        let Some((guard, completion)) = self.sent else { return Some(RpcOutcome::NotExecuted) };
+        let timer = {
+            let state = &mut *guard.instance.borrow_mut();
+            state.rpc.requests.interrupt(guard.id);
+            guard.send_cancel(state);
+            let at = state.env.now.mono + CANCEL_TIMEOUT;
+            state.env.deadline(at)
+        };
+        with_timeout(completion, timer).await
+    }
+}
+
+impl Future for PendingCall<'_> {
+    type Output = RpcOutcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<RpcOutcome> {
+        let PendingCall { group, is_statement, sent } = &mut *self;
+        let Some((guard, completion)) = sent else { return Poll::Ready(RpcOutcome::NotExecuted) };
+        let outcome = ready!(Pin::new(completion).poll(context)).unwrap_or(RpcOutcome::Unknown);
+        guard.has_ended = true;
+        if *is_statement && matches!(outcome, RpcOutcome::Unknown) {
+            guard.send_cancel(&mut guard.instance.borrow_mut());
+        }
+        note_redirect(guard.instance, guard.to, *group, &outcome);
+        Poll::Ready(outcome)
+    }
 }
 
 /// Sends a request to `to`, a follower of `group` that may be this instance, without retrying.
@@ -246,21 +279,15 @@ pub async fn call_follower(
 }
 
 /// Updates the leader hint for `group` if the instance `to` is unreachable or not the leader.
-/// Returns the outcome unchanged.
-fn note_redirect(
-    instance: &InstanceHandle,
-    to: InstanceId,
-    group: GroupId,
-    outcome: RpcOutcome,
-) -> RpcOutcome {
-    let leader = match &outcome {
+#[inline]
+fn note_redirect(instance: &InstanceHandle, to: InstanceId, group: GroupId, outcome: &RpcOutcome) {
+    let leader = match outcome {
         RpcOutcome::Response(ResponseKind::NotLeader(leader)) => *leader,
         RpcOutcome::NotExecuted => None,
-        _ => return outcome,
+        _ => return,
     };
     let state = &mut *instance.borrow_mut();
     state.rpc.note_not_leader(&state.replicas, group, to, leader);
-    outcome
 }
 
 /// Sends a request about `group` to the instance `to`. Returns a guard that cancels the request
@@ -316,7 +343,7 @@ fn start_request(
         Body::Request(request),
         urgency,
     );
-    Some((RequestGuard { instance, to, id }, completion))
+    Some((RequestGuard { instance, to, id, has_ended: false }, completion))
 }
 
 /// A guard for a request in flight. Dropping it before the request has ended cancels the request.
@@ -324,6 +351,8 @@ struct RequestGuard<'a> {
     instance: &'a InstanceHandle,
     to: InstanceId,
     id: u64,
+    /// Whether the request is known to have ended, which spares a search for it.
+    has_ended: bool,
 }
 
 impl RequestGuard<'_> {
@@ -336,6 +365,9 @@ impl RequestGuard<'_> {
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
         // The borrow fails only while the whole instance is being dropped, when no cancellation can
         // be sent.
         let Ok(mut state) = self.instance.try_borrow_mut() else { return };

@@ -12,7 +12,8 @@ use std::task::Poll;
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{SqlError, SqlResult, Wire};
 use basalt_exec::{RowSink, Spool};
-use basalt_types::{Datum, SqlType};
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{Datum, RowRef};
 use bytes::Bytes;
 
 /// The smallest size in bytes at which a block ends. A result below it is never split.
@@ -21,50 +22,46 @@ const BLOCK_BYTES_MIN: usize = 8 << 10;
 /// Decodes the rows of `block` and sends them to `sink`.
 ///
 /// # Errors
-/// Any error of `sink`, or `XX000` if a row does not have one value for each of `types`.
-pub fn decode_rows(block: Bytes, types: &[SqlType], sink: &mut dyn RowSink) -> SqlResult<()> {
+/// Any error of `sink`, or `XX000` if a row does not have `columns` values.
+pub fn decode_rows(block: Bytes, columns: usize, sink: &mut dyn RowSink) -> SqlResult<()> {
+    let malformed = |error| SqlError::internal(format!("malformed response: {error}"));
     let mut reader = Reader::new(block, "result rows");
-    let mut row = Vec::with_capacity(types.len());
+    let mut row = Vec::new();
     while reader.remaining() > 0 {
-        read_row(&mut reader, types, &mut row)?;
+        check_width(reader.varint_as().map_err(malformed)?, columns)?;
+        row.clear();
+        row.reserve_exact(columns);
+        for _ in 0..columns {
+            row.push(Datum::read(&mut reader).map_err(malformed)?);
+        }
         sink.row(&row)?;
     }
     Ok(())
 }
 
-fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> SqlResult<()> {
-    let malformed = |error| SqlError::internal(format!("malformed response: {error}"));
-    row.clear();
-    let values = reader.varint().map_err(malformed)?;
-    if values != types.len() as u64 {
-        let columns = types.len();
-        return Err(SqlError::internal(format!(
-            "response row has {values} values for {columns} columns"
-        )));
+#[inline]
+fn check_width(values: usize, columns: usize) -> SqlResult<()> {
+    if values == columns {
+        return Ok(());
     }
-    for _ in types {
-        row.push(Datum::read(reader).map_err(malformed)?);
-    }
-    Ok(())
+    Err(SqlError::internal(format!("row has {values} values for {columns} columns")))
 }
 
 /// A [`RowSink`] that encodes result rows for another instance.
 #[derive(Debug)]
 pub struct ResultWriter {
-    types: Vec<SqlType>,
+    columns: usize,
     /// The finished blocks.
     spool: Spool,
     block: Writer,
 }
 
 impl ResultWriter {
-    /// Creates a writer that adds rows of `types` to the empty `spool`.
-    pub fn new(types: Vec<SqlType>, spool: Spool) -> ResultWriter {
-        ResultWriter { types, spool, block: Writer::new() }
-    }
-
-    pub fn types(&self) -> &[SqlType] {
-        &self.types
+    /// Creates a writer that adds rows of `columns` values to the empty `spool`. It encodes them in
+    /// `buffer`, which must be empty too.
+    #[inline]
+    pub fn new(columns: usize, spool: Spool, buffer: Vec<u8>) -> ResultWriter {
+        ResultWriter { columns, spool, block: Writer::append_to(buffer) }
     }
 
     /// Returns a copy of the rows so far as one block, or `None` if they exceed a block or
@@ -79,36 +76,49 @@ impl ResultWriter {
         self.spool.is_in_memory().then(|| self.spool.bytes() + self.block.len())
     }
 
-    /// Removes and returns the blocks of the rows so far, which must be in memory.
+    /// Removes and returns the blocks of the rows so far.
     pub fn take_rows(&mut self) -> Spool {
-        self.spool.push_last(std::mem::replace(&mut self.block, Writer::new()).into_bytes());
+        self.spool.push_last(std::mem::take(&mut self.block).into_bytes());
         self.spool.split_off()
     }
 
-    /// Returns the column types, and the blocks of all rows.
+    /// Removes and returns the rows if they are too few for a spool, and then leaves the writer's
+    /// buffer in `buffer` for another writer.
     #[inline]
-    pub fn into_parts(mut self) -> (Vec<SqlType>, Spool) {
-        self.spool.push_last(self.block.into_bytes());
-        (self.types, self.spool)
+    pub fn take_small(&mut self, buffer: &mut Vec<u8>) -> Option<Bytes> {
+        let rows = self.copy_rows(BLOCK_BYTES_MIN)?;
+        *buffer = std::mem::take(&mut self.block).into_vec();
+        buffer.clear();
+        Some(rows)
+    }
+
+    /// Moves the current block to the spool if the row that has just been added fills it.
+    #[inline]
+    fn end_row(&mut self) -> SqlResult<()> {
+        if self.block.len() < self.spool.block_bytes().max(BLOCK_BYTES_MIN) {
+            return Ok(());
+        }
+        let mut block = std::mem::take(&mut self.block).into_vec();
+        block.shrink_to_fit();
+        self.spool.push(block.into())
     }
 }
 
 impl RowSink for ResultWriter {
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
-        if values.len() != self.types.len() {
-            let (values, columns) = (values.len(), self.types.len());
-            return Err(SqlError::internal(format!(
-                "row has {values} values for {columns} columns"
-            )));
-        }
+        check_width(values.len(), self.columns)?;
         self.block.varint(values.len() as u64);
         values.iter().for_each(|value| value.write(&mut self.block));
-        if self.block.len() < self.spool.block_bytes().max(BLOCK_BYTES_MIN) {
-            return Ok(());
+        self.end_row()
+    }
+
+    fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
+        check_width(columns.len(), self.columns)?;
+        self.block.varint(columns.len() as u64);
+        for column in columns {
+            row.datum(usize::from(*column))?.write(&mut self.block);
         }
-        let mut block = std::mem::replace(&mut self.block, Writer::new()).into_vec();
-        block.shrink_to_fit();
-        self.spool.push(block.into())
+        self.end_row()
     }
 
     fn restart(&mut self) {

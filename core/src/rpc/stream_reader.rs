@@ -12,7 +12,6 @@ use basalt_exec::RowSink;
 use basalt_exec::remote::motion::BlockSource;
 use basalt_runtime::{Completion, Resolver, Spawner};
 use basalt_session::Interrupt;
-use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::client;
@@ -218,38 +217,38 @@ impl BlockSource for StreamReader {
     }
 }
 
-/// Sends the result `rows` of a forwarded statement, whose column types are `types`, to `sink`.
+/// Sends the result `rows` of a forwarded statement, which has this number of `columns`, to `sink`.
 ///
 /// # Errors
 /// `40001` if some rows are lost, or the error of `interrupt` or `sink`.
 pub async fn read_result(
     instance: &InstanceHandle,
-    rows: &Shipment,
-    types: &[SqlType],
+    rows: Shipment,
+    columns: usize,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> SqlResult<()> {
     if rows.rest.is_none() {
-        return decode_rows(rows.first.clone(), types, sink);
+        return decode_rows(rows.first, columns, sink);
     }
-    wait::boxed(|| read_stream(instance, rows, types, interrupt, sink)).await
+    wait::boxed(|| read_stream(instance, rows, columns, interrupt, sink)).await
 }
 
 /// Like [`read_result`], for rows of which some must be fetched.
 async fn read_stream(
     instance: &InstanceHandle,
-    rows: &Shipment,
-    types: &[SqlType],
+    rows: Shipment,
+    columns: usize,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> SqlResult<()> {
     basalt_runtime::sometimes!("statement: forwarded result is streamed");
-    let mut blocks = StreamReader::new(instance, vec![rows.clone()]);
+    let mut blocks = StreamReader::new(instance, vec![rows]);
     let mut next = async || {
         poll_fn(|_| sink.poll_ready()).await?;
         let Some(block) = poll_fn(|_| blocks.poll_next()).await? else { return Ok(false) };
         next_turn(instance).await;
-        decode_rows(block, types, sink).map(|()| true)
+        decode_rows(block, columns, sink).map(|()| true)
     };
     loop {
         let has_more = unless_interrupted(interrupt, next()).await;

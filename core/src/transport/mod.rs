@@ -18,6 +18,7 @@ pub mod outcome_queues;
 pub mod pending_requests;
 mod relay;
 pub mod relay_state;
+pub mod request_table;
 mod send;
 pub mod state;
 pub mod streams;

@@ -27,6 +27,7 @@ use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 use basalt_shard::txn::receipts::WriteId;
 
+use super::request_table::RequestTable;
 use crate::message::{BootId, ForwardedRequest, Request, RequestKind, Response, ResponseKind};
 
 /// The outcome of an RPC.
@@ -73,7 +74,7 @@ enum Addressee {
 /// The outgoing requests that are awaiting a response.
 #[derive(Debug)]
 pub struct PendingRequests {
-    waiting: BTreeMap<u64, PendingRequest>,
+    waiting: RequestTable<PendingRequest>,
     next: u64,
     /// The last boot ID that each peer reported.
     boots: BTreeMap<InstanceId, BootId>,
@@ -187,7 +188,7 @@ impl PendingRequests {
     /// IDs.
     pub fn new(first: u64) -> PendingRequests {
         PendingRequests {
-            waiting: BTreeMap::new(),
+            waiting: RequestTable::default(),
             next: first >> 1,
             boots: BTreeMap::new(),
             copies: BTreeMap::new(),
@@ -230,7 +231,7 @@ impl PendingRequests {
         };
         self.expires_at =
             if self.waiting.is_empty() { deadline } else { self.expires_at.min(deadline) };
-        self.waiting.insert(self.next, pending);
+        self.waiting.push(self.next, pending);
         (Request { id: self.next, boot, kind }, completion)
     }
 
@@ -238,7 +239,7 @@ impl PendingRequests {
     /// had no boot ID, returns it readdressed for resending. If it had a different one, it ends
     /// with an unknown outcome, because the earlier process may have executed it.
     pub fn readdress(&mut self, id: u64, from: InstanceId, boot: BootId) -> Option<Request> {
-        let pending = self.waiting.get_mut(&id).filter(|pending| pending.to == from)?;
+        let pending = self.waiting.get_mut(id).filter(|pending| pending.to == from)?;
         self.boots.insert(from, boot);
         match std::mem::replace(&mut pending.addressee, Addressee::Process(boot)) {
             Addressee::Unaddressed(kind) => {
@@ -257,7 +258,7 @@ impl PendingRequests {
     /// Returns the request `id` with its templates for resending, after `from` has reported that it
     /// does not know a handle. Returns `None` if the request has ended or was already resent.
     pub fn with_templates(&mut self, id: u64, from: InstanceId) -> Option<Request> {
-        let pending = self.waiting.get_mut(&id).filter(|pending| pending.to == from)?;
+        let pending = self.waiting.get_mut(id).filter(|pending| pending.to == from)?;
         let Addressee::Process(boot) = pending.addressee else { return None };
         let (request, write_id) = pending.abbreviated.take()?;
         let group = request.group;
@@ -276,12 +277,12 @@ impl PendingRequests {
 
     /// Stops waiting for the request `id`. Returns `false` if it has already ended.
     pub fn cancel(&mut self, id: u64) -> bool {
-        self.waiting.remove(&id).is_some()
+        self.waiting.remove(id).is_some()
     }
 
     /// Extends the deadline of the request `id` after a keepalive from `from`.
     pub fn extend_deadline(&mut self, id: u64, from: InstanceId, deadline: Mono) {
-        if let Some(pending) = self.waiting.get_mut(&id)
+        if let Some(pending) = self.waiting.get_mut(id)
             && pending.to == from
         {
             pending.deadline = pending.deadline.max(deadline);
@@ -291,7 +292,7 @@ impl PendingRequests {
     /// Completes the request `id` with `response`. A late response, or one from the wrong instance,
     /// is dropped.
     pub fn complete(&mut self, id: u64, from: InstanceId, response: ResponseKind) {
-        if self.waiting.get(&id).is_some_and(|pending| pending.to == from) {
+        if self.waiting.get(id).is_some_and(|pending| pending.to == from) {
             self.end(id, RpcOutcome::Response(response));
         }
     }
@@ -332,12 +333,12 @@ impl PendingRequests {
             return;
         }
         let expired: Vec<u64> =
-            self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| *id).collect();
+            self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| id).collect();
         for id in expired {
             self.end_if_unaddressed(id);
             self.end(id, RpcOutcome::Unknown);
         }
-        let deadlines = self.waiting.values().map(|pending| pending.deadline);
+        let deadlines = self.waiting.iter().map(|(_, pending)| pending.deadline);
         self.expires_at = deadlines.min().unwrap_or(Mono::NEVER);
     }
 
@@ -366,11 +367,11 @@ impl PendingRequests {
             // A copy would be executed again if later requests had displaced its ID from the
             // recipient's window. The other half is a margin for earlier requests that arrive late.
             self.next - *id < DEDUP_WINDOW as u64 / 2
-                && self.waiting.get(id).is_some_and(|pending| !pending.is_interrupted)
+                && self.waiting.get(*id).is_some_and(|pending| !pending.is_interrupted)
                 && basalt_base::format::frame(|w| kind.write(w)).len() <= RETRANSMITTED_BYTES_MAX
         });
         let mut due = Vec::new();
-        for (&id, pending) in &self.waiting {
+        for (id, pending) in self.waiting.iter() {
             let request = match (&pending.addressee, self.copies.get(&id)) {
                 // Without a boot ID it is never executed, so a small request can stand in.
                 (Addressee::Unaddressed(_), _) => {
@@ -394,7 +395,7 @@ impl PendingRequests {
     fn end_if_unaddressed(&mut self, id: u64) {
         let is_unnamed =
             |pending: &PendingRequest| matches!(pending.addressee, Addressee::Unaddressed(_));
-        if self.waiting.get(&id).is_some_and(is_unnamed) {
+        if self.waiting.get(id).is_some_and(is_unnamed) {
             self.end(id, RpcOutcome::NotExecuted);
         }
     }
@@ -402,13 +403,13 @@ impl PendingRequests {
     /// Records that the caller of the request `id` is about to ask its recipient to stop it.
     pub fn interrupt(&mut self, id: u64) {
         self.end_if_unaddressed(id);
-        if let Some(pending) = self.waiting.get_mut(&id) {
+        if let Some(pending) = self.waiting.get_mut(id) {
             pending.is_interrupted = true;
         }
     }
 
     pub fn is_interrupted(&self, id: u64) -> bool {
-        self.waiting.get(&id).is_some_and(|pending| pending.is_interrupted)
+        self.waiting.get(id).is_some_and(|pending| pending.is_interrupted)
     }
 
     /// Returns the earliest time at which a request may expire or must be resent.
@@ -418,7 +419,7 @@ impl PendingRequests {
 
     /// Returns the recipient of each pending request.
     pub fn recipients(&self) -> impl Iterator<Item = InstanceId> {
-        self.waiting.values().map(|pending| pending.to)
+        self.waiting.iter().map(|(_, pending)| pending.to)
     }
 
     /// Returns the number of pending requests.
@@ -427,7 +428,7 @@ impl PendingRequests {
     }
 
     fn end(&mut self, id: u64, outcome: RpcOutcome) {
-        if let Some(pending) = self.waiting.remove(&id) {
+        if let Some(pending) = self.waiting.remove(id) {
             pending.resolver.resolve(outcome);
         }
     }

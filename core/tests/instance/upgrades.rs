@@ -263,7 +263,7 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
                 && let Some(Body::Request(request)) = msg.items.last_mut()
                 && let RequestKind::Execute(forwarded) = &mut request.kind
             {
-                let statement = &mut std::sync::Arc::make_mut(&mut forwarded.statements)[0];
+                let statement = forwarded.statement_mut();
                 let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());
                 template.sql = format!("{as_planned_by_leader} from t");
                 changed += 1;

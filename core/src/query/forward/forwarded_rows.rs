@@ -24,12 +24,13 @@ use std::task::Poll;
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_exec::{Flow, RowSink, Spool};
-use basalt_plan::Plan;
+use basalt_plan::{Plan, Prepared};
 use basalt_session::Interrupt;
-use basalt_types::{Datum, SqlType};
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{Datum, RowRef};
 
 use crate::message::stream::{Shipment, StreamRef, StreamRequest};
-use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
 use crate::query::local::streaming::{self, has_final_definitions};
 use crate::query::statement::Statement;
 use crate::rpc::client;
@@ -46,6 +47,12 @@ use crate::wait::boxed;
 /// request.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
+/// Returns the number of values in each result row of `prepared`.
+#[inline]
+pub fn column_count(prepared: &Prepared) -> usize {
+    prepared.columns.as_ref().map_or(0, |columns| columns.len())
+}
+
 /// The receiver of the rows that a forwarded query releases before its response.
 pub struct Inbox<'a> {
     instance: &'a InstanceHandle,
@@ -58,23 +65,25 @@ pub struct Inbox<'a> {
 }
 
 impl<'a> Inbox<'a> {
-    /// Creates the inbox for one request, which has `statement` as `forwarded` to a replica of
-    /// `group`. Names it in `forwarded` if rows can be released to `sink` before the response.
+    /// Creates the inbox for one `request`, which forwards `statement`. Names it in the request if
+    /// rows can be released to `sink` before the response.
     pub fn new(
         instance: &'a InstanceHandle,
         statement: Statement<'a>,
-        group: GroupId,
-        forwarded: &mut ForwardedStatement,
+        request: &mut ForwardedRequest,
         sink: &dyn RowSink,
     ) -> Inbox<'a> {
         let (state, transaction) = (instance.borrow(), statement.context.transaction.as_ref());
         let is_streamed = sink.can_release()
             && !matches!(statement.prepared.plan, Plan::Point(_))
-            && !transaction.is_some_and(|own| own.needs_validation_after(group));
+            && !transaction.is_some_and(|own| own.needs_validation_after(request.group));
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());
-        forwarded.inbox = id.map(|id| StreamRef { instance: state.env.instance_id(), id });
-        let leader_of = forwarded.follower.is_none().then_some(group);
+        if let Some(id) = id {
+            request.statement_mut().inbox =
+                Some(StreamRef { instance: state.env.instance_id(), id });
+        }
+        let leader_of = (!request.is_for_follower()).then_some(request.group);
         Inbox { instance, statement, leader_of, streams, id }
     }
 
@@ -119,11 +128,9 @@ impl<'a> Inbox<'a> {
         sink: &mut dyn RowSink,
     ) -> SqlResult<Flow> {
         let Inbox { instance, statement, leader_of, .. } = *self;
-        let columns = statement.prepared.columns.iter().flat_map(|columns| columns.iter());
-        let types: Vec<SqlType> = columns.map(|column| column.ty).collect();
-        read_result(instance, &rows, &types, interrupt, sink).await?;
-        poll_fn(|_| sink.poll_ready()).await?;
         let waits_for_reader = rows == Shipment::default();
+        read_result(instance, rows, column_count(statement.prepared), interrupt, sink).await?;
+        poll_fn(|_| sink.poll_ready()).await?;
         let demand = poll_fn(|_| {
             if sink.flow() == Some(Flow::Open)
                 && has_final_definitions(&instance.borrow().replicas, statement)
@@ -254,6 +261,10 @@ struct OutboxSink<'a>(&'a Outbox<'a>);
 impl RowSink for OutboxSink<'_> {
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
         self.0.writer.borrow_mut().row(values)
+    }
+
+    fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
+        self.0.writer.borrow_mut().stored(row, columns)
     }
 
     fn restart(&mut self) {

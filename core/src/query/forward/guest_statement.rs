@@ -22,12 +22,13 @@ use basalt_runtime::Completion;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
+use basalt_types::SqlType;
 
-use super::forwarded_rows::Outbox;
+use super::forwarded_rows::{Outbox, column_count};
 use super::forwarded_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
-use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind};
+use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind, format3};
 use crate::query::local::attempt::StatementResult;
 use crate::query::local::{self, on_follower};
 use crate::query::planning::Specialization;
@@ -167,6 +168,8 @@ pub struct GuestStatement {
     inbox: Option<StreamRef>,
     side_effects: SideEffects,
     rows: RefCell<ResultWriter>,
+    /// The column types that the response lists.
+    types: Vec<SqlType>,
     /// The session's `SET` values before the statement.
     overrides: SettingOverrides,
 }
@@ -174,7 +177,7 @@ pub struct GuestStatement {
 impl GuestStatement {
     #[inline]
     fn new(
-        state: &State,
+        state: &mut State,
         forwarded: &ForwardedStatement,
         id: Option<WriteId>,
         resolved: ResolvedStatement,
@@ -184,13 +187,13 @@ impl GuestStatement {
         for (sequence, values) in &forwarded.sequence_values {
             side_effects.sequence_values.borrow_mut().insert(*sequence, values.clone());
         }
-        let columns = resolved.prepared.columns.as_deref().unwrap_or(&[]);
-        let types = columns.iter().map(|column| column.ty).collect();
+        let types = format3::result_types(&resolved.prepared, state.replicas.cluster_format());
         let spool = state.env.spool_space(&resolved.context.memory).spool();
-        let rows = RefCell::new(ResultWriter::new(types, spool));
+        let buffer = std::mem::take(&mut state.query.resources.result_rows);
+        let rows = RefCell::new(ResultWriter::new(column_count(&resolved.prepared), spool, buffer));
         let overrides = resolved.context.settings.borrow().overrides();
         let (follower, inbox) = (forwarded.follower, forwarded.inbox);
-        GuestStatement { resolved, id, follower, inbox, side_effects, rows, overrides }
+        GuestStatement { resolved, id, follower, inbox, side_effects, rows, types, overrides }
     }
 
     /// Returns the session's `currval` and `lastval` state, if the statement uses sequences.
@@ -202,8 +205,8 @@ impl GuestStatement {
     fn statement(&self) -> Statement<'_> {
         let ResolvedStatement { context, prepared, params } = &self.resolved;
         let (side_effects, sequences) = (&self.side_effects, self.sequences());
-        let receipt =
-            self.id.map(|id| ReceiptSource { id, rows: &self.rows, sequences, side_effects });
+        let (rows, types) = (&self.rows, self.types.as_slice());
+        let receipt = self.id.map(|id| ReceiptSource { id, rows, types, sequences, side_effects });
         Statement { prepared, params, context, side_effects, receipt }
     }
 
@@ -249,7 +252,7 @@ impl GuestStatement {
             Err(error) => PendingResponse {
                 response: self.failure(state, error),
                 commits: false,
-                spool: None,
+                spooled: None,
             },
         };
         match wait.zip(state.replicas.shard.as_mut()) {
@@ -263,23 +266,28 @@ impl GuestStatement {
 
     /// Returns the response to a statement that has succeeded with this command tag and row count.
     #[inline]
-    fn into_rows(self, state: &State, (tag, count): (u8, u64)) -> PendingResponse {
+    fn into_rows(mut self, state: &mut State, (tag, count): (u8, u64)) -> PendingResponse {
         let sequences = self.sequences().map(|sequences| sequences.borrow().clone());
         let ResolvedStatement { context, prepared, .. } = &self.resolved;
         let commits = context.transaction.is_none() && !prepared.access.relations.writes.is_empty();
         let of_reads = context.transaction.as_ref().and_then(|own| own.last_report());
-        let (types, spool) = self.rows.into_inner().into_parts();
+        let is_streamed =
+            !commits && basalt_runtime::buggify!("statement: a small result is streamed");
+        let (writer, buffer) = (self.rows.get_mut(), &mut state.query.resources.result_rows);
+        let small = if is_streamed { None } else { writer.take_small(buffer) };
+        let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
+        let spooled = small.is_none().then(|| Box::new((writer.take_rows(), first_bytes_max)));
         let response = ResponseKind::Rows {
             tag,
             count,
-            types,
-            rows: Shipment::default(),
+            types: self.types,
+            rows: Shipment { first: small.unwrap_or_default(), rest: None },
             warnings: self.side_effects.take_warnings(),
             sequences,
             changes: self.side_effects.session_changes(),
             report: of_reads.or_else(|| position_report(&state.replicas)),
         };
-        PendingResponse { response, commits, spool: Some(spool) }
+        PendingResponse { response, commits, spooled }
     }
 
     /// Returns the response to a statement that has failed with `error`.
@@ -302,23 +310,23 @@ impl GuestStatement {
     }
 }
 
-/// A response whose rows have not been shipped yet.
+/// A response whose rows may not have been shipped yet.
 pub struct PendingResponse {
     response: ResponseKind,
     /// Whether the statement has proposed its own writes for commit.
     commits: bool,
-    /// The result rows, or `None` after an error.
-    spool: Option<Spool>,
+    /// The rows that are not in the response, with the size in bytes up to which their first block
+    /// joins it.
+    spooled: Option<Box<(Spool, usize)>>,
 }
 
 impl PendingResponse {
     /// Returns the response with its first rows, and opens a stream for any others.
     #[inline]
     fn release(mut self, state: &State) -> ResponseKind {
-        if let (ResponseKind::Rows { rows, .. }, Some(spool)) = (&mut self.response, self.spool) {
-            let is_streamed =
-                !self.commits && basalt_runtime::buggify!("statement: a small result is streamed");
-            let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
+        if let (ResponseKind::Rows { rows, .. }, Some(spooled)) = (&mut self.response, self.spooled)
+        {
+            let (spool, first_bytes_max) = *spooled;
             *rows = state.rpc.ship(&state.env, spool, first_bytes_max, Lifetime::WhileFetched);
         }
         self.response

@@ -5,6 +5,8 @@ pub mod forwarded_rows;
 pub mod forwarded_session;
 pub mod guest_statement;
 
+use std::collections::BTreeMap;
+
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, limits};
 use basalt_session::Call;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
@@ -12,21 +14,26 @@ use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use self::forwarded_session::template_of;
 use super::planning::needs_routine_context;
 use super::statement::side_effects::SideEffects;
-use crate::message::{
-    ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters, RequestKind,
-};
+use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters};
 use crate::state::InstanceHandle;
 
-/// Returns the request that runs `statement`, which has no user code, on a replica of `group`.
-#[inline]
-pub fn request(group: GroupId, statement: ForwardedStatement) -> RequestKind {
-    RequestKind::Execute(ForwardedRequest::new(group, statement, ExecutionMode::Single))
+/// Returns the request that runs `call`, which has no user code, on a replica of `group`. Has the
+/// errors of [`describe`].
+pub fn request(
+    instance: &InstanceHandle,
+    group: GroupId,
+    call: &Call<'_>,
+    effects: &SideEffects,
+) -> SqlResult<ForwardedRequest> {
+    let statement = describe(instance, group, call, effects)?;
+    Ok(ForwardedRequest::new(group, statement, ExecutionMode::Single))
 }
 
 /// Describes `call` for a replica of `group`.
 ///
 /// # Errors
 /// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
+#[inline(always)]
 pub fn describe(
     instance: &InstanceHandle,
     group: GroupId,
@@ -54,6 +61,10 @@ pub fn describe(
         call.prepared.access.effects.reads_channels || needs_routine_context(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
     let (handle, template) = template_of(&mut instance.borrow_mut().rpc.sent_templates, call);
+    let mut sequence_values = BTreeMap::new();
+    for (sequence, values) in effects.sequence_values.borrow().iter() {
+        sequence_values.insert(*sequence, values.clone());
+    }
     Ok(ForwardedStatement {
         handle,
         template: Some(template),
@@ -73,12 +84,7 @@ pub fn describe(
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
         random_seed: effects.random.seed(),
-        sequence_values: effects
-            .sequence_values
-            .borrow()
-            .iter()
-            .map(|(id, values)| (*id, values.clone()))
-            .collect(),
+        sequence_values,
         follower: None,
         inbox: None,
     })

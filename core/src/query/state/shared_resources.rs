@@ -15,6 +15,8 @@ use basalt_session::CommitBarrier;
 pub struct StatementResources {
     pub plans: PlanCache,
     pub key: Vec<u8>,
+    /// An empty buffer for the encoded rows of a forwarded statement.
+    pub result_rows: Vec<u8>,
     pub point: PointScratch,
     pub rng: Rc<RefCell<Rng>>,
     /// The most recently created commit barrier, with its log index and reason, cached so that
@@ -30,6 +32,7 @@ impl StatementResources {
         let text_bytes = ((memory / 512) as usize).clamp(limits.longest_text, limits.text_bytes);
         StatementResources {
             key: Vec::new(),
+            result_rows: Vec::new(),
             plans: PlanCache::new(CacheLimits { text_bytes, ..limits }),
             point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use basalt_exec::CommandTag;
 use basalt_session::SessionSequences;
 use basalt_shard::txn::receipts::{Receipt, WriteId};
+use basalt_types::SqlType;
 
 use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
@@ -20,6 +21,8 @@ const LOGGED_ROWS_BYTES_MAX: usize = 4 << 10;
 pub struct ReceiptSource<'a> {
     pub id: WriteId,
     pub rows: &'a RefCell<ResultWriter>,
+    /// The column types that the response lists.
+    pub types: &'a [SqlType],
     /// The session's `currval` and `lastval` state, if the statement uses sequences.
     pub sequences: Option<&'a RefCell<SessionSequences>>,
     /// The source of the `set_config` and `pg_notify` calls that the sender must repeat.
@@ -37,7 +40,7 @@ impl ReceiptSource<'_> {
                 Some(first) => ResponseKind::Rows {
                     tag,
                     count,
-                    types: writer.types().to_vec(),
+                    types: self.types.to_vec(),
                     rows: Shipment { first, rest: None },
                     warnings: Vec::new(),
                     sequences: self.sequences.map(|sequences| sequences.borrow().clone()),

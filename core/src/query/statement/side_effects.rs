@@ -34,6 +34,7 @@ use crate::errors::{not_restarted, not_retried};
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
 use crate::txn::locks::reached_tables::ReachedTables;
+use crate::wait::boxed;
 
 /// The side effects of one statement, which persist across its attempts.
 #[derive(Debug, Default)]
@@ -231,7 +232,7 @@ impl SideEffects {
     async fn release_locks(&self, instance: &InstanceHandle, context: &SessionContext) {
         let last_lock = || self.attempt.borrow_mut().as_mut()?.locks.pop();
         while let Some((lock, scope)) = last_lock() {
-            undo_acquire(instance, context.values.backend_pid, lock, scope).await;
+            boxed(|| undo_acquire(instance, context.values.backend_pid, lock, scope)).await;
             if scope == LockScope::Session {
                 context.count_lasting_calls(-1);
             }

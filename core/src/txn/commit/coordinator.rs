@@ -358,7 +358,7 @@ pub async fn validate_reads(
         return Ok(());
     }
     parts.retain(|(group, _)| Some(*group) != current);
-    validate_on(instance, transaction, &parts, interrupt).await
+    wait::boxed(|| validate_on(instance, transaction, &parts, interrupt)).await
 }
 
 /// Returns whether a statement's `result` may be sent only if its reads are valid, because it is a

@@ -124,7 +124,7 @@ async fn send(
     request: FollowerRequest,
 ) -> Option<ResponseKind> {
     transaction.followers.borrow_mut().contacted.insert(follower, group);
-    let request = RequestKind::Follower { group, request };
+    let request = RequestKind::Follower { group, request: Box::new(request) };
     let response = call_follower(instance, follower, group, request).await;
     if response.is_none() {
         let state = &mut *instance.borrow_mut();
@@ -187,7 +187,8 @@ pub fn close(instance: &InstanceHandle, transaction: &Transaction) {
     for (follower, group) in contacted.into_iter().filter(|(id, _)| *id != state.env.instance_id())
     {
         let request = FollowerRequest::Close { transaction: transaction.id() };
-        let (instance, request) = (instance.clone(), RequestKind::Follower { group, request });
+        let (instance, request) =
+            (instance.clone(), RequestKind::Follower { group, request: Box::new(request) });
         state.env.spawner.spawn(async move {
             call_follower(&instance, follower, group, request).await;
         });

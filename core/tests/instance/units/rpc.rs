@@ -9,9 +9,9 @@ use basalt_core::internals::rpc::row_codec::{ResultWriter, decode_rows};
 
 fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> Bytes {
     let spool = SpoolSpace::in_memory(&Budget::unlimited()).spool();
-    let mut writer = ResultWriter::new(types.to_vec(), spool);
+    let mut writer = ResultWriter::new(types.len(), spool, Vec::new());
     rows.iter().for_each(|row| writer.row(row).unwrap());
-    writer.into_parts().1.pop_small(usize::MAX).unwrap()
+    writer.take_small(&mut Vec::new()).unwrap()
 }
 
 #[test]
@@ -23,16 +23,16 @@ fn rows_round_trip() {
         vec![Datum::Int4(-1), Datum::Null],
     ];
     let (block, mut seen) = (written(&rows, &types), Vec::new());
-    decode_rows(block.clone(), &types, &mut seen).unwrap();
+    decode_rows(block.clone(), 2, &mut seen).unwrap();
     assert_eq!(seen, rows);
-    let error = decode_rows(block, &types[..1], &mut seen).unwrap_err();
+    let error = decode_rows(block, 1, &mut seen).unwrap_err();
     assert_eq!(error.state, SqlState::InternalError, "column count mismatch");
 }
 
 #[test]
 fn result_without_columns_keeps_its_row_count() {
     let mut seen: Vec<Vec<Datum>> = Vec::new();
-    decode_rows(written(&[vec![], vec![]], &[]), &[], &mut seen).unwrap();
+    decode_rows(written(&[vec![], vec![]], &[]), 0, &mut seen).unwrap();
     assert_eq!(seen.len(), 2);
 }
 
@@ -40,15 +40,16 @@ fn result_without_columns_keeps_its_row_count() {
 fn results_share_a_memory_limit_and_a_restart_releases_theirs() {
     let budget = Budget::for_instance(3 << 20);
     let row = [Datum::text("x".repeat(1 << 20))];
-    let writer = || ResultWriter::new(vec![SqlType::Text], SpoolSpace::in_memory(&budget).spool());
+    let writer = || ResultWriter::new(1, SpoolSpace::in_memory(&budget).spool(), Vec::new());
     let (mut first, mut second) = (writer(), writer());
     first.row(&row).unwrap();
     second.row(&row).unwrap();
     assert_eq!(second.row(&row).unwrap_err().state, SqlState::OutOfMemory);
     second.restart();
     first.row(&row).unwrap();
-    assert!(second.into_parts().1.is_empty());
-    let spool = first.into_parts().1;
+    assert!(second.take_rows().is_empty());
+    assert_eq!(first.take_small(&mut Vec::new()), None);
+    let spool = first.take_rows();
     assert!((2 << 20..3 << 20).contains(&budget.used()), "{}", budget.used());
     drop(spool);
     assert_eq!(budget.used(), 0);

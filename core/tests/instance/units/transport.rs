@@ -199,3 +199,25 @@ mod templates {
         assert!(sent.find(9_999, |template| template.sql == "SELECT 9999").is_some());
     }
 }
+
+#[test]
+fn request_table_agrees_with_a_map() {
+    use basalt_core::internals::transport::request_table::RequestTable;
+
+    let mut rng = basalt_runtime::Rng::from_u64(1);
+    let (mut table, mut model) = (RequestTable::default(), std::collections::BTreeMap::new());
+    for id in 0..3_000 {
+        table.push(id, id * 3);
+        model.insert(id, id * 3);
+        // The table grows beyond the room that it keeps, and then empties.
+        let removals = if id % 1_000 == 999 { 20_000 } else { rng.below(3) };
+        for _ in 0..removals {
+            let other = id - rng.below(id % 1_000 + 1);
+            assert_eq!(table.get(other), model.get(&other));
+            assert_eq!(table.remove(other), model.remove(&other));
+        }
+        assert!(table.iter().eq(model.iter().map(|(id, value)| (*id, value))));
+        assert_eq!(table.values_mut().count(), model.len());
+    }
+    assert!(table.is_empty());
+}
