@@ -235,29 +235,7 @@ impl Instance {
         instance_startup::stop_if_entries_lost(&self.state);
         crate::replication::cold_maintenance::advance(&self.state);
         if runs_housekeeping {
-            self.state.borrow_mut().run_maintenance();
-            commit::advance(&self.state);
-            in_doubt::advance(&self.state);
-            crate::ddl::decision::advance(&self.state);
-            deadlocks::advance(&self.state);
-            crate::feed::maintenance::advance(&self.state);
-            founding::advance(&self.state);
-            handover::advance(&self.state);
-            destination::advance(&self.state);
-            crate::governor::driver::advance(&self.state);
-            crate::disk_space::advance(&self.state);
-            crate::verify::scrub::advance(&self.state);
-            memory_limits::advance(&mut self.state.borrow_mut());
-            log_compaction::advance(&self.state);
-            peer_file_update::advance(&self.state);
-            duplicates::advance(&self.state);
-            upgrade::advance(&self.state);
-            crate::analyze::refresh::advance(&self.state);
-            crate::expiry::advance(&self.state);
-            readiness::advance(&self.state);
-            crate::notify::advance(&self.state);
-            plugin::supervisor::advance(&plugins::manager(&self.state));
-            basalt_subscriber::supervisor::advance(&subscriptions::engine(&self.state));
+            self.run_housekeeping();
         }
         let mut has_more_work = true;
         let rounds =
@@ -292,6 +270,35 @@ impl Instance {
             true => std::mem::swap(effects, &mut state.env.effects),
             false => effects.append(&mut state.env.effects),
         }
+    }
+
+    /// Gives each subsystem its turn at periodic work.
+    // The instruction counts of the tests exclude this function by its name.
+    #[inline(never)]
+    fn run_housekeeping(&self) {
+        self.state.borrow_mut().run_maintenance();
+        commit::advance(&self.state);
+        in_doubt::advance(&self.state);
+        crate::ddl::decision::advance(&self.state);
+        deadlocks::advance(&self.state);
+        crate::feed::maintenance::advance(&self.state);
+        founding::advance(&self.state);
+        handover::advance(&self.state);
+        destination::advance(&self.state);
+        crate::governor::driver::advance(&self.state);
+        crate::disk_space::advance(&self.state);
+        crate::verify::scrub::advance(&self.state);
+        memory_limits::advance(&mut self.state.borrow_mut());
+        log_compaction::advance(&self.state);
+        peer_file_update::advance(&self.state);
+        duplicates::advance(&self.state);
+        upgrade::advance(&self.state);
+        crate::analyze::refresh::advance(&self.state);
+        crate::expiry::advance(&self.state);
+        readiness::advance(&self.state);
+        crate::notify::advance(&self.state);
+        plugin::supervisor::advance(&plugins::manager(&self.state));
+        basalt_subscriber::supervisor::advance(&subscriptions::engine(&self.state));
     }
 
     /// Polls tasks and starts the requests that have arrived, until neither is left or the turn is

@@ -32,7 +32,7 @@ import psycopg
 
 from tests.bench import servers
 from tests.bench.results import Table, alternate, median_ratio
-from tests.harness.callgrind import all_instructions, calls_of, under_callgrind
+from tests.harness.callgrind import all_instructions, calls_of, latest_dump, under_callgrind
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
 from tests.harness.process import run
@@ -153,7 +153,7 @@ def count_basalt(directory):
         run("vgdb", f"--pid={node.process.pid}", "dump")
         pgbench(node.url(), workload, CLIENTS, transactions)
         run("vgdb", f"--pid={node.process.pid}", "dump")
-        dump = max(directory.glob("counts.*"), key=lambda path: int(path.suffix[1:]))
+        dump = latest_dump(directory)
         return all_instructions(dump), calls_of(dump, "_rjem_malloc")
 
     with cluster:

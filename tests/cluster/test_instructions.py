@@ -4,6 +4,7 @@ Callgrind counts the instructions of the development build, so the result does n
 load of the machine. After an intended change, record the new counts with `--update`.
 """
 
+import contextlib
 import json
 import pathlib
 import platform
@@ -13,7 +14,7 @@ import re
 import psycopg
 import pytest
 
-from tests.harness.callgrind import all_instructions, under_callgrind
+from tests.harness.callgrind import all_instructions, calls_of, latest_dump, under_callgrind
 from tests.harness.cluster import Cluster
 from tests.harness.paths import server_binary
 from tests.harness.process import run
@@ -26,6 +27,14 @@ LOADED_ROWS = 10_000
 STATEMENTS = 20
 SCANS = 50
 DIMENSIONS = 64
+# The clients whose reads share a turn, and the number of reads of each.
+SESSIONS = 32
+ROUNDS = 50
+# The functions whose work depends on the elapsed time, and not on the number of reads.
+PERIODIC_WORK = ["*::run_housekeeping", "*::advance_time", "*::drive_groups", "*::on_raft_message"]
+
+needs_callgrind = pytest.mark.needs("valgrind", "vgdb", "callgrind_annotate", "taskset")
+on_x86_64 = pytest.mark.skipif(platform.machine() != "x86_64", reason="the counts are for x86-64")
 
 
 def copy_from(db):
@@ -139,8 +148,18 @@ def statement_instructions(dump):
     return int(count.replace(",", ""))
 
 
-@pytest.mark.needs("valgrind", "vgdb", "callgrind_annotate", "taskset")
-@pytest.mark.skipif(platform.machine() != "x86_64", reason="the counts are for x86-64")
+def check(request, counts):
+    """Compares `counts` with the recorded ones, or records them."""
+    recorded = json.loads(RECORDED.read_text())
+    if request.config.getoption("update"):
+        recorded |= counts
+        RECORDED.write_text(json.dumps(recorded, indent=2) + "\n")
+    grown = [name for name, count in counts.items() if count > TOLERANCE * recorded[name]]
+    assert not grown, {name: f"{recorded[name]} -> {counts[name]}" for name in grown}
+
+
+@needs_callgrind
+@on_x86_64
 def test_instruction_counts(request, tmp_path):
     cluster, counts = Cluster(1, binary=server_binary("debug")), {}
     (node,) = cluster.nodes
@@ -160,8 +179,79 @@ def test_instruction_counts(request, tmp_path):
             count = statement_instructions if operations == STATEMENTS else all_instructions
             counts[name] = count(dump) // operations
         node.kill()
-    if request.config.getoption("update"):
-        RECORDED.write_text(json.dumps(counts, indent=2) + "\n")
-    recorded = json.loads(RECORDED.read_text())
-    grown = [name for name, count in counts.items() if count > TOLERANCE * recorded[name]]
-    assert not grown, {name: f"{recorded[name]} -> {counts[name]}" for name in grown}
+    check(request, counts)
+
+
+def count_reads(cluster, sessions, keys, directory):
+    """Returns the instructions and allocations of all nodes for a read of one of `keys`."""
+    node = cluster.nodes[0]
+
+    def read(rounds):
+        for number in range(rounds):
+            # The reads arrive together, so the number of turns does not depend on timing.
+            node.pause()
+            for position, session in enumerate(sessions):
+                key = keys[(number + position) % len(keys)]
+                session.pgconn.send_query_prepared(b"read", [b"%d" % key])
+            node.resume()
+            for session in sessions:
+                assert session.pgconn.get_result().ntuples == 1
+                assert session.pgconn.get_result() is None
+        for counted in cluster.nodes:
+            run("vgdb", f"--pid={counted.process.pid}", "dump")
+
+    read(2)
+    read(ROUNDS)
+    dumps = [latest_dump(directory / str(counted.number)) for counted in cluster.nodes]
+    reads = ROUNDS * len(sessions)
+    allocations = sum(calls_of(dump, "_rjem_malloc") for dump in dumps)
+    return sum(map(all_instructions, dumps)) / reads, allocations / reads
+
+
+def is_local(db, key):
+    try:
+        return bool(db.execute(f"SELECT FROM t WHERE id = {key} OPTION (FORWARD = OFF)"))
+    except psycopg.errors.ObjectNotInPrerequisiteState:
+        return False
+
+
+@needs_callgrind
+@on_x86_64
+@pytest.mark.parametrize("route", ["within a process", "over TCP"])
+def test_forwarded_read(request, tmp_path, route):
+    """Counts what both instances add to a read by key if the other one has the row."""
+    processes = 1 if route == "within a process" else 2
+    cluster = Cluster(processes, factor=1, binary=server_binary("debug"), placement="sharded")
+    node = cluster.nodes[0]
+    if processes == 1:
+        node.use_cores(range(2))
+    for counted in cluster.nodes:
+        directory = tmp_path / str(counted.number)
+        directory.mkdir()
+        counted.binary = under_callgrind(counted.binary, directory, PERIODIC_WORK)
+        counted.startup_seconds = 120
+    with cluster, contextlib.ExitStack() as stack:
+        cluster.wait_balanced(seconds=300)
+        # The first port of a process would spread the sessions over its instances.
+        options = {"port": node.pg + node.instances - 1, "autocommit": True}
+        sessions = [
+            stack.enter_context(psycopg.connect(node.url(), **options)) for _ in range(SESSIONS)
+        ]
+        db = sessions[0]
+        db.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
+        db.execute("INSERT INTO t SELECT g, g FROM generate_series(0, 99) g")
+        local = [key for key in range(100) if is_local(db, key)]
+        remote = [key for key in range(100) if key not in local]
+        for session in sessions:
+            session.pgconn.prepare(b"read", b"SELECT n FROM t WHERE id = $1")
+        for counted in cluster.nodes:
+            run("vgdb", f"--pid={counted.process.pid}", "instrumentation", "on")
+        near, far = (count_reads(cluster, sessions, keys, tmp_path) for keys in (local, remote))
+        for counted in cluster.nodes:
+            counted.kill()
+    counts = {
+        f"added by forwarding {route}": round(far[0] - near[0]),
+        f"allocations added by forwarding {route}": round(far[1] - near[1], 1),
+    }
+    print(f"local read: {near[0]:.0f} instructions and {near[1]:.1f} allocations; {counts}")
+    check(request, counts)

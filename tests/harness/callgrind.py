@@ -3,10 +3,17 @@
 import os
 import re
 import shlex
+import sys
+
+from tests.harness import unpinned
 
 
-def under_callgrind(binary, directory):
-    """Returns a script that runs the server under Callgrind, on one core so that it never spins."""
+def under_callgrind(binary, directory, ignored=()):
+    """Returns a script that runs the server under Callgrind, on one core so that it never spins.
+
+    The functions that match one of the patterns `ignored` do not count. None may call another.
+    Callgrind misses patterns that share a prefix before a wildcard, so start each with `*`.
+    """
     core, script = min(os.sched_getaffinity(0)), directory / "counted"
     options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
     # Timers make the server read the allocator's statistics and sample its tables, so these would
@@ -14,14 +21,21 @@ def under_callgrind(binary, directory):
     # which is polled through a pointer and therefore never inlined.
     options += " --toggle-collect=_rjem_mallctl"
     options += " --toggle-collect=basalt_core::analyze::refresh::advance::*"
+    options += "".join(f" --toggle-collect={pattern}" for pattern in ignored)
     options += " --collect-atstart=yes"
+    # Several instances would otherwise move their threads to other cores.
+    launcher = f"taskset -c {core} {sys.executable} {unpinned.__file__}"
     script.write_text(
         "#!/bin/sh -f\n"
-        f'[ "$1" = run ] && counter="taskset -c {core} valgrind {options}"\n'
+        f'[ "$1" = run ] && counter="{launcher} valgrind {options}"\n'
         f'exec $counter {shlex.quote(str(binary))} "$@"\n'
     )
     script.chmod(0o755)
     return script
+
+
+def latest_dump(directory):
+    return max(directory.glob("counts.*"), key=lambda path: int(path.suffix[1:]))
 
 
 def all_instructions(dump):

@@ -69,6 +69,7 @@ class Node:
         self.flags = []  # Additional command-line arguments.
         self.environment = {}  # Additional environment variables.
         self.instances = 1
+        self.startup_seconds = 20  # The time that the node gets to become ready in a new cluster.
 
     def use_cores(self, cores):
         """Makes the only node of a cluster run one instance on each of `cores`."""
@@ -205,7 +206,7 @@ class Cluster:
     def start(self):
         for node in self.nodes:
             node.start()
-            node.wait_ready()
+            node.wait_ready(node.startup_seconds)
         self.nodes[0].admin(
             f"CREATE USER {USER} WITH PASSWORD '{PASSWORD}';\nGRANT CREATE TABLE TO {USER};\n"
             f"GRANT CREATE ON DATABASE basalt TO {USER};\n"
