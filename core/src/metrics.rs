@@ -114,8 +114,8 @@ impl MetricsCollector {
     }
 
     /// Counts and returns the size of a request or response that serves a statement, and returns
-    /// `None` for any other `body`. The host passes messages within one process as values, so the size
-    /// is estimated, or measured by encoding the body.
+    /// `None` for any other `body`. The host passes messages within one process as values, so the
+    /// size is estimated, or measured by encoding the body.
     pub fn record_bytes(&mut self, body: &Body) -> Option<usize> {
         if !body.is_rpc() || !serves_statement(body) {
             return None;

@@ -1,7 +1,7 @@
 //! The handler of the statements that other instances forward.
 //!
-//! Every request is admitted by the same rule, and gets its sessions and plans in the same way. Only
-//! then does its [`ExecutionMode`] matter.
+//! Every request is admitted by the same rule, and gets its sessions and plans in the same way.
+//! Only then does its [`ExecutionMode`] matter.
 
 use basalt_session::Interrupt;
 use basalt_shard::txn::receipts::WriteId;
@@ -26,8 +26,8 @@ pub(super) fn accepts(state: &State, request: &ForwardedRequest) -> bool {
         && !basalt_runtime::buggify!("serve: spurious NotLeader response")
 }
 
-/// Starts `request` if [`serve`] would start it without waiting. Otherwise returns `None`, and leaves
-/// any refusal to the general path. `id` identifies an autocommit write in the log.
+/// Starts `request` if [`serve`] would start it without waiting. Otherwise returns `None`, and
+/// leaves any refusal to the general path. `id` identifies an autocommit write in the log.
 #[inline]
 pub(super) fn try_start(
     instance: &InstanceHandle,
@@ -45,8 +45,8 @@ pub(super) fn try_start(
     guest_statement::try_start(instance, &request.statements[0], id)
 }
 
-/// Executes `request`, which this instance [`accepts`], and returns its response. `id` identifies an
-/// autocommit write in the log.
+/// Executes `request`, which this instance [`accepts`], and returns its response. `id` identifies
+/// an autocommit write in the log.
 pub(super) async fn serve(
     instance: &InstanceHandle,
     request: &ForwardedRequest,

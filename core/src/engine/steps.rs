@@ -271,8 +271,8 @@ impl<'a> Dispatcher<'a> {
         Ok(request)
     }
 
-    /// Sends the statement, which commits nothing, to the leader of `group`. Returns the inbox for its
-    /// first `rows`, and the call.
+    /// Sends the statement, which commits nothing, to the leader of `group`. Returns the inbox for
+    /// its first `rows`, and the call.
     fn send(
         &mut self,
         group: GroupId,

@@ -1,7 +1,8 @@
 //! The form that a [`ForwardedRequest`] and its response have for instances of release 0.2.
 //!
 //! That release has a request of its own for each [`ExecutionMode`]. They can represent every
-//! [`ForwardedRequest`], and a frame has the oldest format that suffices, so format 4 uses them too.
+//! [`ForwardedRequest`], and a frame has the oldest format that suffices, so format 4 uses them
+//! too.
 
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
@@ -53,8 +54,8 @@ pub(super) fn read_request(tag: u8, r: &mut Reader) -> CodecResult<ForwardedRequ
     Ok(ForwardedRequest::new(group, statement, mode))
 }
 
-/// Returns whether `request` must carry its templates in a cluster in `format`. Release 0.2 does not
-/// look up the handles of a batch.
+/// Returns whether `request` must carry its templates in a cluster in `format`. Release 0.2 does
+/// not look up the handles of a batch.
 #[inline]
 pub fn needs_templates(request: &ForwardedRequest, format: FormatVersion) -> bool {
     format < WITHOUT_RELEASE_0_2 && matches!(request.mode, ExecutionMode::Batch(_))

@@ -209,8 +209,8 @@ impl ForwardedStatement {
     }
 }
 
-/// The binary values of a statement's parameters in one buffer. As in a `Bind` message, each follows
-/// its length in four bytes, which is -1 for NULL.
+/// The binary values of a statement's parameters in one buffer. As in a `Bind` message, each
+/// follows its length in four bytes, which is -1 for NULL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parameters(Vec<u8>);
 

@@ -187,8 +187,9 @@ impl Body {
         matches!(self, Body::Request(_) | Body::Response(_))
     }
 
-    /// Returns the approximate encoded size of a single statement that is named by its handle, or of
-    /// its rows. Returns `None` for any other body, and if a rare field could make it much larger.
+    /// Returns the approximate encoded size of a single statement that is named by its handle, or
+    /// of its rows. Returns `None` for any other body, and if a rare field could make it much
+    /// larger.
     #[inline]
     pub fn estimated_bytes(&self) -> Option<usize> {
         match self {

@@ -161,9 +161,9 @@ pub struct ResolvedTemplate {
 }
 
 impl ReceivedTemplates {
-    /// Remembers the templates of a `request` from `sender`, and adds those of which it has only the
-    /// handle. Returns `false` if such a handle is unknown. A template that is already known keeps
-    /// its session and plan.
+    /// Remembers the templates of a `request` from `sender`, and adds those of which it has only
+    /// the handle. Returns `false` if such a handle is unknown. A template that is already known
+    /// keeps its session and plan.
     pub fn complete(&mut self, sender: &PeerAddr, request: &mut ForwardedRequest) -> bool {
         for position in 0..request.statements.len() {
             let ForwardedStatement { handle, template, .. } = &request.statements[position];

@@ -95,8 +95,8 @@ pub struct ResolvedStatement {
     pub params: Vec<Datum>,
 }
 
-/// Returns the session and the plan of each statement of `request`, after rolling back the statements
-/// that its transaction has abandoned.
+/// Returns the session and the plan of each statement of `request`, after rolling back the
+/// statements that its transaction has abandoned.
 ///
 /// # Errors
 /// [`SqlError::table_changed`] if a plan uses other definitions than the sender's, because the

@@ -52,9 +52,9 @@ pub enum Progress {
     Unfinished(Box<GuestStatement>),
 }
 
-/// Executes a statement forwarded by another instance, whose session and plan are `resolved`. Returns
-/// the response once everything that it reflects is committed. `id` identifies an autocommit write in
-/// the log.
+/// Executes a statement forwarded by another instance, whose session and plan are `resolved`.
+/// Returns the response once everything that it reflects is committed. `id` identifies an
+/// autocommit write in the log.
 pub async fn run(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
