@@ -13,6 +13,9 @@ use crate::txn::ReadSet;
 /// limit divided by this number, or `PRESENCE_BYTES_MAX`, which can still be freed in one turn.
 const PRESENCE_DIVISOR: usize = 8;
 const PRESENCE_BYTES_MAX: usize = 32 << 20;
+/// The reads of one table or index are widened to all its keys once they take the memory limit divided
+/// by this number.
+const RANGES_DIVISOR: usize = 8;
 
 impl Transactions {
     /// Records the reads of a statement that another instance coordinates. They are kept apart from
@@ -123,6 +126,7 @@ impl Transactions {
         }
         let presence_bytes = (open.memory.limit() / PRESENCE_DIVISOR).min(PRESENCE_BYTES_MAX);
         open.reads.widen_presences(presence_bytes);
+        open.reads.widen_ranges(open.memory.limit() / RANGES_DIVISOR);
         let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;

@@ -231,6 +231,15 @@ impl ReadIndex {
         }
     }
 
+    /// Widens the ranges of each table or index to all keys if they take more than `bytes_max` bytes.
+    pub fn widen_ranges(&mut self, bytes_max: usize) {
+        for ranges in self.ranges.values_mut().chain(self.searches.values_mut()) {
+            if ranges.bytes() > bytes_max {
+                ranges.widen();
+            }
+        }
+    }
+
     fn presence_bytes(&self) -> usize {
         self.presences.len() * size_of::<(TableId, BucketId, Key)>()
             + self.presence_key_bytes as usize
@@ -268,10 +277,7 @@ impl ReadIndex {
 
     /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        let of = |ranges: &RangeSet| {
-            ranges.ends.len() * size_of::<(Key, RangeEnd)>() + ranges.key_bytes as usize
-        };
-        self.ranges.values().chain(self.searches.values()).map(of).sum::<usize>()
+        self.ranges.values().chain(self.searches.values()).map(RangeSet::bytes).sum::<usize>()
             + self.presence_bytes()
             + self.buckets.len() * size_of::<BucketId>()
     }
@@ -545,9 +551,18 @@ impl RangeSet {
             self.key_bytes += key_bytes;
         }
         if self.ends.len() > RANGES_MAX {
-            self.ends = BTreeMap::from([(Key::new(&[]), RangeEnd::Unbounded)]);
-            (self.key_bytes, self.has_intervals) = (0, true);
+            self.widen();
         }
+    }
+
+    /// Replaces the ranges with one that has all keys.
+    fn widen(&mut self) {
+        self.ends = BTreeMap::from([(Key::new(&[]), RangeEnd::Unbounded)]);
+        (self.key_bytes, self.has_intervals) = (0, true);
+    }
+
+    fn bytes(&self) -> usize {
+        self.ends.len() * size_of::<(Key, RangeEnd)>() + self.key_bytes as usize
     }
 }
 

@@ -199,6 +199,15 @@ impl ReadSet {
         }
     }
 
+    /// Replaces the lookups and ranges of each table or index with a read of all its keys, if they take
+    /// more than `bytes_max` bytes.
+    #[inline]
+    pub fn widen_ranges(&mut self, bytes_max: usize) {
+        if let Some(index) = &mut self.index {
+            index.widen_ranges(bytes_max);
+        }
+    }
+
     /// Merges another read set into this one.
     #[inline(always)]
     pub fn absorb(&mut self, ReadSet { points, key_bytes, index }: ReadSet) {
