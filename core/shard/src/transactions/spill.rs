@@ -26,8 +26,6 @@ use crate::replica::ShardReplica;
 use crate::row_locks::LockRequest;
 use crate::write_buffer::size_of_write;
 
-/// The memory that a buffered write takes outside its table, in bytes.
-const WRITE_OVERHEAD_BYTES: u64 = 128;
 /// A transaction that has too many locks spills at the usual size divided by this number.
 const LOCKED_SPILL_DIVISOR: u64 = 4;
 /// Buffered writes may take the memory that would be free without them, divided by this number. A
@@ -56,8 +54,8 @@ impl OpenTransaction {
     /// Returns the table whose buffered writes must be spilled next, if any. The sizes in `limits`
     /// are divided by `divisor`.
     fn table_to_spill(&self, limits: SpillLimits, divisor: u64) -> Option<TableId> {
-        let bytes = |(table, writes): (&TableId, &u64)| {
-            (self.writes.store().table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
+        let bytes = |(table, overhead): (&TableId, &u64)| {
+            (self.writes.store().table_bytes(*table) + overhead, *table)
         };
         let is_cold = |table| self.writes.table(table).is_some_and(|def| def.is_cold());
         let tables = || self.spill.writes.iter().map(bytes);

@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Weak;
 
 use basalt_base::{SqlError, TableId, Timestamp, TransactionId};
+use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
+
+/// The memory that a buffered write with a short key takes outside its table, in bytes.
+const WRITE_OVERHEAD_BYTES: u64 = 128;
 
 /// The sizes, in bytes, at which a transaction frees memory.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +44,8 @@ impl SpillTask {
 /// The spilling of one transaction.
 #[derive(Debug, Default)]
 pub(super) struct SpillState {
-    /// The number of writes to each table since it was last spilled. A transaction is counted only
-    /// once it has more than a few small writes, or writes to a cold table.
+    /// The bytes that the writes to each table since it was last spilled take outside that table. A
+    /// transaction is counted only once it has more than a few small writes, or writes to a cold table.
     pub writes: BTreeMap<TableId, u64>,
     /// The private tables whose rewritten rows are buffered instead of logged at once.
     pub filled: BTreeSet<TableId>,
@@ -66,7 +70,11 @@ impl SpillState {
     /// Counts `writes`, which were just buffered.
     pub fn note_writes(&mut self, writes: &[RowWrite]) {
         for of_table in writes.chunk_by(|a, b| a.table == b.table) {
-            *self.writes.entry(of_table[0].table).or_default() += of_table.len() as u64;
+            // The queues for undo and for garbage collection each have a copy of a long key.
+            let bytes =
+                |write: &RowWrite| WRITE_OVERHEAD_BYTES + 2 * Key::new(&write.key).heap_bytes();
+            *self.writes.entry(of_table[0].table).or_default() +=
+                of_table.iter().map(bytes).sum::<u64>();
         }
         self.note_change();
     }
