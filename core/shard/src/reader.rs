@@ -744,9 +744,10 @@ impl Reader for StoreReader<'_> {
             return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
         let RowLocking { mode, wait, .. } = locking;
-        let request = LockRequest { key: (table.id, bucket, Key::new(key)), mode, wait };
+        let row = (table.id, bucket, Key::new(key));
         if wait == WaitPolicy::Skip {
-            if context.locks.first_conflict([request.clone()], context.transaction).is_some() {
+            let request = LockRequest::new(row.clone(), mode);
+            if context.locks.first_conflict([request], context.transaction).is_some() {
                 basalt_runtime::sometimes!("statement: skips a locked row");
                 return Ok(false);
             }
@@ -760,7 +761,7 @@ impl Reader for StoreReader<'_> {
             }
             reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
         }
-        context.rows.borrow_mut().push(request);
+        context.locks.select(&mut context.rows.borrow_mut(), row, locking);
         Ok(true)
     }
 

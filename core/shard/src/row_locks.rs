@@ -16,10 +16,18 @@
 //! ```
 //! Cycles that span several leaders are found by the instance's distributed deadlock detector.
 //!
-//! A load can reference more parent rows than there is memory to lock. Beyond a threshold, the
-//! `KeyShare` locks of a transaction are therefore *escalated*: each request still waits for the
-//! holders of its row, but is then recorded as one lock on the table's rows in that bucket. Like
-//! the row locks that it replaces, it blocks only requests in `Update` mode.
+//! A transaction can need more locks than there is memory for. Beyond a threshold, its locks are
+//! therefore *escalated* to locks on all of a table's rows in one bucket, which have the same modes
+//! and an empty key. Every request for a row also waits for the holders of its bucket. There are three
+//! ways to get such a lock:
+//!
+//! | locks | escalated | waits for |
+//! |---|---|---|
+//! | of one statement | as it [selects](RowLocks::select) them | all holders in the bucket |
+//! | of many statements | as they are granted | the holders of the requested row |
+//! | on written rows | [later](RowLocks::escalate_if), unless they can be released | nothing |
+//!
+//! Others may thus still hold rows in a locked bucket, so its holder must request each further row.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,7 +39,7 @@ use basalt_base::{
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraints::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
 use basalt_exec::constraints::exclusion_locks::{candidates, depth, group_of, may_conflict};
-use basalt_plan::{RowLock, WaitPolicy};
+use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
@@ -43,6 +51,9 @@ const RELEASES_PER_TURN: usize = 10_000;
 /// The number of its own locks that a request for an exclusion constraint examines before it locks
 /// the whole group instead.
 const CANDIDATES_MAX: usize = 1_000;
+
+/// The number of locks after which the simulator may escalate those that block ordinary writes.
+const FORCED_ESCALATION_LOCKS: usize = 32;
 
 /// The number of blocking transactions that the detail of a deadlock lists.
 const BLOCKERS_NAMED_MAX: usize = 16;
@@ -57,17 +68,26 @@ const LOCKS_RESERVED: usize = 8;
 pub type LockKey = (TableId, BucketId, Key);
 
 /// A row and the mode in which it is to be locked.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockRequest {
     pub key: LockKey,
     pub mode: RowLock,
     pub wait: WaitPolicy,
+    /// Whether the row is about to be written. Such a lock is not escalated as it is granted, because
+    /// it can be released later, and large writers of other rows need not wait for each other.
+    pub is_for_write: bool,
 }
 
 impl LockRequest {
     /// Returns a request that waits for conflicting holders.
     pub fn new(key: LockKey, mode: RowLock) -> LockRequest {
-        LockRequest { key, mode, wait: WaitPolicy::Wait }
+        LockRequest { key, mode, wait: WaitPolicy::Wait, is_for_write: false }
+    }
+
+    /// Returns whether the request is for all of a table's rows in one bucket.
+    #[inline]
+    fn is_escalated(&self) -> bool {
+        self.key.2.as_slice().is_empty() && self.mode != RowLock::Exclusion
     }
 
     /// Returns the request for a lock that a constraint check relies on.
@@ -245,6 +265,14 @@ impl LockTable {
         }
     }
 
+    /// Iterates over the locks in the table and bucket of `key`.
+    fn in_bucket(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
+        let (Partition { first, others }, place) = (self.partition(key), (key.0, key.1));
+        let is_inside = move |(held, _): &(&LockKey, &Lock)| (held.0, held.1) == place;
+        let first = first.iter().map(|(held, lock)| (held, lock)).filter(is_inside);
+        first.chain(others.range(bucket_key(key)..).take_while(is_inside))
+    }
+
     fn get_mut(&mut self, key: &LockKey) -> Option<&mut Lock> {
         let Partition { first, others } = &mut self.partitions[LockTable::position(key)];
         match first {
@@ -312,7 +340,7 @@ pub struct RowLocks {
     /// The sequence number of the latest wait by a transaction that may hold locks on other replica
     /// sets.
     latest_distributed_wait: u64,
-    /// The number of locks from which a transaction's `KeyShare` locks are escalated, if any.
+    /// The number of locks from which those of a transaction are escalated, if any.
     pub(crate) escalation_threshold: Option<usize>,
     /// Whether an escalated lock may be held.
     has_bucket_locks: bool,
@@ -332,7 +360,8 @@ pub fn write_locks(
         None => UniqueKeyChanges { added: Vec::new(), removes_referenced: true },
     };
     let mode = if keys.removes_referenced { RowLock::Update } else { RowLock::NoKeyUpdate };
-    let row = LockRequest::new((table, write.bucket, Key::new(&write.key)), mode);
+    let key = (table, write.bucket, Key::new(&write.key));
+    let row = LockRequest { is_for_write: true, ..LockRequest::new(key, mode) };
     let value = move |value| LockRequest::for_constraint(&(table, UNIQUE_VALUES, value));
     std::iter::once(row).chain(keys.added.into_iter().map(value))
 }
@@ -345,6 +374,16 @@ pub fn bucket_of(row: &LockKey) -> Option<BucketId> {
 /// Returns the key of the escalated lock that covers `row`. No row has an empty primary key.
 fn bucket_key(row: &LockKey) -> LockKey {
     (row.0, row.1, Key::new(&[]))
+}
+
+/// Adds the escalated `request` to the `requests` of a statement, unless they have it. Those for which
+/// `is_escalated` holds are kept at the end, in order.
+pub fn add_escalated<T: Ord>(requests: &mut Vec<T>, request: T, is_escalated: impl Fn(&T) -> bool) {
+    basalt_runtime::sometimes!("statement: selects a whole bucket for locking");
+    let start = requests.partition_point(|known| !is_escalated(known));
+    if let Err(at) = requests[start..].binary_search(&request) {
+        requests.insert(start + at, request);
+    }
 }
 
 impl RowLocks {
@@ -375,20 +414,63 @@ impl RowLocks {
         })
     }
 
-    /// Returns the request with which to wait for an escalated lock that keeps `transaction` from
-    /// taking `request`, if there is one.
+    /// Returns the request with which to wait for a lock that has another key than `request`, and
+    /// keeps `transaction` from taking it because one of the two is escalated.
     #[inline]
     fn bucket_conflict(
         &self,
         request: &LockRequest,
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
-        if !self.has_bucket_locks || request.mode != RowLock::Update {
+        let blocks = |lock: &Lock| !lock.is_available(transaction, request.mode);
+        if request.is_escalated() {
+            // The values of an exclusion constraint are not rows.
+            let is_row = |lock: &Lock| lock.grants().all(|grant| grant.mode != RowLock::Exclusion);
+            let mut locks = self.rows.in_bucket(&request.key);
+            let (key, _) = locks.find(|(_, lock)| blocks(lock) && is_row(lock))?;
+            return Some(LockRequest { key: key.clone(), ..*request });
+        }
+        if !self.has_bucket_locks || request.mode == RowLock::Exclusion {
             return None;
         }
         let key = bucket_key(&request.key);
-        let is_held = !self.rows.get(&key)?.is_available(transaction, RowLock::Instant);
-        is_held.then_some(LockRequest { key, mode: RowLock::Instant, wait: request.wait })
+        blocks(self.rows.get(&key)?).then_some(LockRequest { key, ..*request })
+    }
+
+    /// Returns whether a lock in `mode` in `bucket` is escalated if `count` others precede it.
+    pub fn should_escalate(&self, count: usize, bucket: BucketId, mode: RowLock) -> bool {
+        let is_forced = || match mode {
+            RowLock::KeyShare => {
+                basalt_runtime::buggify!("transaction: a lock on a parent row is escalated early")
+            }
+            _ => {
+                count >= FORCED_ESCALATION_LOCKS
+                    && basalt_runtime::buggify!(
+                        "transaction: one of many row locks is escalated early"
+                    )
+            }
+        };
+        !matches!(mode, RowLock::Instant | RowLock::Exclusion)
+            && !is_pseudo_bucket(bucket)
+            && (self.escalation_threshold.is_some_and(|locks| count >= locks) || is_forced())
+    }
+
+    /// Returns whether a statement that has selected `count` rows for locking requests the whole
+    /// `bucket` of the next one, which it locks as `locking` specifies.
+    pub fn selects_bucket(&self, count: usize, bucket: BucketId, locking: RowLocking) -> bool {
+        locking.wait != WaitPolicy::Skip
+            && count >= self.escalation_threshold.unwrap_or(usize::MAX).min(FORCED_ESCALATION_LOCKS)
+            && self.should_escalate(count, bucket, locking.mode)
+    }
+
+    /// Adds the row `key` to the `requests` of a statement, or its bucket if they are too many.
+    pub fn select(&self, requests: &mut Vec<LockRequest>, key: LockKey, locking: RowLocking) {
+        let request = LockRequest { wait: locking.wait, ..LockRequest::new(key, locking.mode) };
+        if !self.selects_bucket(requests.len(), request.key.1, locking) {
+            return requests.push(request);
+        }
+        let request = LockRequest { key: bucket_key(&request.key), ..request };
+        add_escalated(requests, request, LockRequest::is_escalated);
     }
 
     /// Returns the locks in the [group](basalt_exec::constraints::exclusion_locks) of `key` that can conflict
@@ -505,38 +587,77 @@ impl RowLocks {
     fn grant_one(&mut self, mut request: LockRequest, locker: Locker) -> Option<LockRequest> {
         match request.mode {
             RowLock::Instant if self.rows.get(&request.key).is_none() => None,
-            RowLock::KeyShare if self.should_escalate(locker.id) => {
-                self.grant_escalated(request, locker)
-            }
             RowLock::Exclusion => {
                 self.excluding_lock(&request.key, Some(locker.id)).or_else(|| {
                     self.escalate(&mut request.key, locker.id);
                     self.grant(request, locker, true)
                 })
             }
+            mode if request.is_escalated()
+                || !request.is_for_write
+                    && self.should_escalate(self.held_by(locker.id), request.key.1, mode) =>
+            {
+                self.grant_escalated(request, locker)
+            }
             _ => self.grant(request, locker, false),
         }
     }
 
-    fn should_escalate(&self, transaction: TransactionId) -> bool {
-        self.escalation_threshold.is_some_and(|locks| self.held_by(transaction) >= locks)
-            || basalt_runtime::buggify!("transaction: a lock on a parent row is escalated early")
-    }
-
-    /// Grants the `KeyShare` lock `request` as a lock on its bucket, or returns it if it conflicts.
+    /// Grants `request` as a lock on its bucket, or returns the request to wait for.
     fn grant_escalated(&mut self, request: LockRequest, locker: Locker) -> Option<LockRequest> {
         if let Some(lock) = self.rows.get(&request.key) {
             if !lock.is_available(Some(locker.id), request.mode) {
                 return Some(request);
             }
-            if lock.mode_of(locker.id).is_some() {
+            if lock.mode_of(locker.id) >= Some(request.mode) {
                 return None;
             }
         }
-        basalt_runtime::sometimes!("transaction: locks on parent rows are escalated");
+        basalt_runtime::sometimes!("transaction: row locks are escalated");
         self.has_bucket_locks = true;
-        // Any number of transactions can hold a lock in this mode, and others can wait for them all.
-        self.grant(LockRequest::new(bucket_key(&request.key), RowLock::Exclusion), locker, true)
+        self.grant(LockRequest { key: bucket_key(&request.key), ..request }, locker, false)
+    }
+
+    /// Replaces the `Update` locks of `transaction` that `is_selected` accepts, given the number of the
+    /// statement that took each, with locks on their buckets. Keeps those for which it would have to
+    /// wait, or for which others are waiting.
+    pub fn escalate_if(
+        &mut self,
+        transaction: TransactionId,
+        is_selected: impl Fn(u64, &LockRequest) -> bool,
+    ) {
+        let Some(held) = self.held.get_mut(&transaction) else { return };
+        // A bucket's lock takes the place of its first row, so that no rollback releases it sooner.
+        let (mut held, mut locked_buckets) = (std::mem::take(held), BTreeSet::new());
+        held.retain_mut(|(statement, request)| {
+            let (bucket, grant) =
+                (bucket_key(&request.key), Grant { id: transaction, mode: RowLock::Update });
+            if request.mode != grant.mode {
+                return true;
+            }
+            if request.is_escalated() {
+                locked_buckets.insert(bucket);
+                return true;
+            }
+            if !is_selected(*statement, request)
+                || self.rows.get(&request.key).is_some_and(|lock| !lock.waiting.is_empty())
+            {
+                return true;
+            }
+            if locked_buckets.contains(&bucket) {
+                self.release_row(request, transaction);
+                return false;
+            }
+            let lock = self.rows.get_or_insert(&bucket);
+            if lock.is_available(Some(transaction), grant.mode) && lock.grant(grant) {
+                (lock.is_written, self.has_bucket_locks) = (true, true);
+                self.release_row(request, transaction);
+                request.key = bucket.clone();
+                locked_buckets.insert(bucket);
+            }
+            true
+        });
+        *self.held.get_or_insert_with(transaction, Vec::new) = held;
     }
 
     /// Grants `request`, or returns it if it conflicts with another holder of the same key.
@@ -586,9 +707,10 @@ impl RowLocks {
         self.rows.get(key)?.mode_of(transaction)
     }
 
-    /// Returns whether `transaction` holds an escalated lock that covers the row `key`.
-    pub fn holds_bucket_of(&self, key: &LockKey, transaction: TransactionId) -> bool {
-        self.has_bucket_locks && self.mode_held(&bucket_key(key), transaction).is_some()
+    /// Returns the strongest mode in which `transaction` has locked the bucket of the row `key`, if it
+    /// has.
+    pub fn bucket_mode_held(&self, key: &LockKey, transaction: TransactionId) -> Option<RowLock> {
+        self.has_bucket_locks.then(|| self.mode_held(&bucket_key(key), transaction))?
     }
 
     /// Returns whether `transaction` has locked a row of `table`.
@@ -847,7 +969,9 @@ impl RowLocks {
                 let wanted =
                     self.wanted_locks.remove(&id).expect("a queued transaction has a request");
                 assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
-                if !may_be_removed && lock.grant(Grant { id, mode: waiter.mode }) {
+                // The waiter for a bucket may need only one row, or may not get all of them.
+                let is_granted = !may_be_removed && !wanted.1.is_escalated();
+                if is_granted && lock.grant(Grant { id, mode: waiter.mode }) {
                     self.held.get_or_insert_with(id, Vec::new).push(wanted);
                 }
                 waiter.resolver.resolve(LockWaitOutcome::Granted);

@@ -576,7 +576,7 @@ impl Transactions {
         Transactions { entry_rows: Some(rows), ..self }
     }
 
-    /// Sets the memory in bytes of a transaction's row locks from which those on parent rows are
+    /// Sets the memory in bytes of a transaction's row locks from which they are
     /// [escalated](crate::row_locks).
     #[must_use]
     pub fn with_lock_memory(mut self, bytes: usize) -> Transactions {

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | written rows | the first [`WRITE_LOCKS_MAX`] | all |
 //! | selected rows and constraint locks | all | all |
-//! | parent rows, beyond a threshold | [by bucket](crate::row_locks) | by bucket |
+//! | selected and parent rows, beyond a threshold | [by bucket](crate::row_locks) | by bucket |
 //!
 //! A serializable transaction can leave written rows unlocked, because validation detects their
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks
@@ -27,7 +27,7 @@ use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_
 use crate::table_locks::TableLocks;
 
 /// The number of locks beyond which a serializable transaction stops locking the rows that it
-/// writes. This bounds the memory of a bulk load.
+/// writes, unless its memory for locks ends sooner. This bounds the memory of a bulk load.
 const WRITE_LOCKS_MAX: usize = 10_000;
 
 fn is_removed_key(request: &LockRequest) -> bool {
@@ -154,7 +154,10 @@ impl OpenTransaction {
     ) {
         let mut capacity = match self.is_read_committed {
             true => usize::MAX,
-            false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
+            false => {
+                let limit = WRITE_LOCKS_MAX.min(locks.escalation_threshold.unwrap_or(usize::MAX));
+                limit.saturating_sub(locks.held_by(progress.id))
+            }
         };
         let locker = Locker::for_statement(*progress);
         for write in writes {

@@ -238,7 +238,7 @@ impl LockCheck<'_> {
     /// locked row, takes a locked unique value or references a removed key.
     fn is_affected(&self, key: &LockKey, new: Option<&[u8]>) -> bool {
         let (table, mode) = (key.0, self.locks.mode_held(key, self.id));
-        let mode = mode.or(self.locks.holds_bucket_of(key, self.id).then_some(RowLock::KeyShare));
+        let mode = mode.max(self.locks.bucket_mode_held(key, self.id));
         let cached = self.store.cached_row(table, key.1, key.2.as_slice(), self.open.snapshot_ts);
         // An uncached row counts as one that shares no key with `new`.
         let old = cached.as_ref().ok().and_then(|row| row.as_deref());

@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
-use basalt_exec::constraints::constraint_locks::UNIQUE_VALUES;
+use basalt_exec::constraints::constraint_locks::{UNIQUE_VALUES, is_pseudo_bucket};
 use basalt_plan::RowLock;
 use basalt_storage::cold::{Spill, SpillWork};
 use basalt_storage::lsm::FileSpace;
@@ -268,22 +268,30 @@ impl Transactions {
         open.memory.release(before.saturating_sub(open.writes.bytes()) as usize);
     }
 
-    /// Releases the locks that the transaction `id` has for its buffered writes to `table`.
+    /// Releases or escalates the locks that the transaction `id` has for its buffered writes to `table`.
     fn unlock_buffered_rows(&mut self, shard: &ShardReplica, id: TransactionId, table: TableId) {
         let Some(open) = self.open.get_mut(&id) else { return };
-        // A new child of a removed key is in another table, so only the lock can prevent it.
+        // A new child of a removed key is in another table, so only a lock can prevent it.
         let is_referenced =
             open.writes.table(table).is_some_and(|def| !def.referencing_tables().is_empty());
-        self.locks.release_if(id, |statement, LockRequest { key: (of, bucket, key), mode, .. }| {
-            // The commit checks only the rows that it writes. A lock that precedes the write must
-            // therefore stay, because the write alone could be rolled back.
-            let is_written = || {
-                let oldest = open.writes.store().versions(table, *bucket, key.as_slice()).next();
-                oldest.is_some_and(|write| write.log_index < write_position(statement + 1, 0))
+        // The commit checks only the rows that it writes. A lock that precedes the write must
+        // therefore stay, because the write alone could be rolled back.
+        let is_written =
+            |statement: u64, LockRequest { key: (of, bucket, key), .. }: &LockRequest| {
+                let oldest = || open.writes.store().versions(table, *bucket, key.as_slice()).next();
+                *of == table
+                    && !is_pseudo_bucket(*bucket)
+                    && oldest()
+                        .is_some_and(|oldest| oldest.log_index < write_position(statement + 1, 0))
             };
-            let may_remove_key = is_referenced && *mode == RowLock::Update;
-            *of == table && (*bucket == UNIQUE_VALUES || !may_remove_key && is_written())
+        self.locks.release_if(id, |statement, held| {
+            let may_remove_key = is_referenced && held.mode == RowLock::Update;
+            (held.key.0, held.key.1) == (table, UNIQUE_VALUES)
+                || !may_remove_key && is_written(statement, held)
         });
+        if is_referenced {
+            self.locks.escalate_if(id, is_written);
+        }
         open.has_unlocked_writes = true;
         open.spill.unlocked.entry(table).or_insert((open.snapshot_ts, shard.ledger.changes()));
     }

@@ -1,5 +1,6 @@
 //! The reader of a distributed statement, which suspends the statement to fetch remote rows.
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_exec::remote::motion::{Coordinator, Gathered, MotionSender, Stage};
 use basalt_exec::{
@@ -9,6 +10,7 @@ use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::Traffic;
 use basalt_plan::physical::MotionKind;
 use basalt_plan::{RowLock, RowLocking};
+use basalt_shard::row_locks::add_escalated;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -21,6 +23,9 @@ use crate::query::statement::Statement;
 use crate::query::statement::internal_context::internal_context;
 use crate::replicas::ring_view::RingView;
 use crate::txn::message::RowLocator;
+
+/// The format from which a leader takes an empty key as a request to lock its bucket.
+const BUCKET_LOCKS_SINCE: FormatVersion = FormatVersion(4);
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
 /// rows and for any that were announced.
@@ -71,6 +76,21 @@ impl DistributedReader<'_> {
             self.cache.queue_row(table.version, key.clone(), Urgency::Needed);
             self.fiber.wait(self.executor.fetch_queued(self.cache))?;
         }
+    }
+
+    /// Adds `row` to those that the statement locks at its end, or its bucket if they are too many.
+    fn select(&self, row: RowLocator, locking: RowLocking) {
+        let (state, rows) =
+            (self.executor.instance.borrow(), &mut *self.cache.rows_to_lock.borrow_mut());
+        let (table, (bucket, _)) = row;
+        if !state.transactions.locks.selects_bucket(rows.len(), bucket, locking)
+            || state.replicas.cluster_format() < BUCKET_LOCKS_SINCE
+        {
+            return rows.push((row, locking));
+        }
+        let request =
+            ((table, (bucket, Bytes::new())), RowLocking { is_ordered: false, ..locking });
+        add_escalated(rows, request, |((_, (_, key)), _)| key.is_empty());
     }
 
     /// Returns the row with this key in `table` to the statement.
@@ -201,7 +221,7 @@ impl Reader for DistributedReader<'_> {
     ) -> SqlResult<bool> {
         let row = locator(table, bucket, key);
         let Some(mode) = locking.skipping_mode() else {
-            self.cache.rows_to_lock.borrow_mut().push((row, locking));
+            self.select(row, locking);
             return Ok(true);
         };
         if self.cache.lock_result(&row, mode).is_none() {
