@@ -157,8 +157,9 @@ pub struct CachedPlan {
     pub user: UserId,
     /// The type of each reference, or `None` for one that did not resolve to a value.
     pub types: Vec<Option<SqlType>>,
-    /// The transition tables that the statement mentions.
-    pub tables: Vec<(String, CompositeType)>,
+    /// The transition tables that the statement mentions, each with its row type and the type of its
+    /// parameter.
+    pub tables: Vec<(String, CompositeType, SqlType)>,
     /// Whether the plan is an expression that needs no statement.
     pub is_expression: bool,
     /// The type of a result row, once it has been needed.

@@ -16,7 +16,7 @@ use basalt_exec::SqlRunner;
 use basalt_exec::procedural::TriggerCall;
 use basalt_expr::function::{Function, UserBody};
 use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads};
-use basalt_planner::bind::TEMPORARY_PREFIX;
+use basalt_planner::bind::{TEMPORARY_PREFIX, TRANSITION_PAGE};
 use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineRunner};
 use basalt_session::Role;
 use basalt_session::settings::CallerSettings;
@@ -52,6 +52,7 @@ impl RoutineContext<'_> {
         match function.oid {
             // This is `pg_trigger_depth()`.
             0 => return Ok(Datum::Int4(self.frames.current.triggers.cast_signed())),
+            TRANSITION_PAGE => return self.transition_page(arguments),
             oid @ (DDL_COMMANDS | DROPPED_OBJECTS) => {
                 return EventData::rows(self.frames.event.as_deref(), oid, body.row);
             }

@@ -1,14 +1,17 @@
 //! The execution of [procedural](basalt_plan::procedural) statements, and of deferred triggers.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, UserId};
 use basalt_cluster::draft::is_draft_version;
 use basalt_exec::procedural::{
-    DeferredTrigger, PendingWrites, ProceduralRunner, ProceduralStatement, TriggerCall,
+    DeferredTrigger, PendingWrites, ProceduralRunner, ProceduralStatement, StepTime,
+    TransitionRows, TriggerCall,
 };
+use basalt_exec::spill::wait_for;
 use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_exec::{
     CteRows, ExecContext, Memory, NullSink, PendingChildren, Reader, RowSink, ScanPosition,
@@ -22,7 +25,7 @@ use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::procedural::{ChangedTable, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
-use basalt_session::routines::{CopyEvents, DeferredTriggers};
+use basalt_session::routines::CopyEvents;
 use basalt_session::{Call, Tag, runner};
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
@@ -42,6 +45,8 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_micros(200);
 struct Callbacks<'s, 'h> {
     routine_context: RefCell<&'s mut RoutineContext<'h>>,
     prepared: &'s Arc<Prepared>,
+    /// The number of statements that the transaction had completed when this one began.
+    started_after: u64,
     /// The evaluator of built-in functions, which few statements need.
     built_ins: OnceCell<Box<dyn BuiltInFunctions>>,
 }
@@ -346,10 +351,16 @@ impl RoutineContext<'_> {
         body: impl FnOnce(&Callbacks<'_, '_>, EvalContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let (session, statement_time) = (self.context.values.share(), self.frames.statement_time);
-        let (transaction_time, engine) = (self.transaction()?.began(), self.engine);
+        let (transaction, engine) = (self.transaction()?, self.engine);
+        let (transaction_time, started_after) =
+            (transaction.began(), transaction.completed_statements());
         let (rng, slice) = (engine.statement_rng(), engine.new_slice());
-        let callbacks =
-            Callbacks { routine_context: RefCell::new(self), prepared, built_ins: OnceCell::new() };
+        let callbacks = Callbacks {
+            routine_context: RefCell::new(self),
+            prepared,
+            started_after,
+            built_ins: OnceCell::new(),
+        };
         let eval = EvalContext {
             params,
             param_failures: &[],
@@ -405,24 +416,39 @@ impl RoutineContext<'_> {
     /// Fires the deferred triggers: all of them if the transaction `is_committing`, and otherwise
     /// those that are now immediate. A commit then finishes its tracked transaction ID.
     pub fn fire_deferred(&mut self, is_committing: bool) -> SqlResult<()> {
-        let (transaction, mut from) = (self.transaction()?, 0);
-        loop {
-            let modes = (!is_committing).then(|| transaction.constraint_modes());
-            let statement = transaction.completed_statements();
-            let due = transaction.deferred_triggers.borrow_mut().take_due(
-                from,
-                modes.as_ref(),
-                statement,
-            );
-            let Some((at, deferred)) = due else {
-                let id = transaction.unfinished_id().filter(|_| is_committing);
-                return id.map_or(Ok(()), |id| self.finish_transaction_id(id));
-            };
-            from = at + 1;
+        let transaction = self.transaction()?;
+        let (queue, loop_start) =
+            (&transaction.deferred_triggers, transaction.completed_statements());
+        let current_modes = || (!is_committing).then(|| transaction.constraint_modes());
+        let mut position = queue.borrow().first_due(current_modes().as_ref());
+        while position < queue.borrow().end() {
+            let modes = current_modes();
+            let time = StepTime { loop_start, now: transaction.completed_statements() };
+            let take = || queue.borrow_mut().poll_take(position, modes.as_ref(), time);
+            let due = wait_for(&|| self.wait_for_disk(), take)?;
+            position += 1;
+            self.charge()?;
+            let Some(deferred) = due else { continue };
             let table =
                 self.engine.ring_for(&self.context)?.catalog.by_id(deferred.table.id).cloned();
             table.map_or(Ok(()), |table| self.fire_constraint_trigger(&deferred, &table))?;
         }
+        let id = transaction.unfinished_id().filter(|_| is_committing);
+        id.map_or(Ok(()), |id| self.finish_transaction_id(id))
+    }
+
+    /// Returns the rows of a page of a transition table, given its handle as the only argument.
+    pub(crate) fn transition_page(&self, arguments: &[Datum]) -> SqlResult<Datum> {
+        let [Datum::Int8(handle)] = *arguments else {
+            return Err(SqlError::internal("a page of a transition table has no handle"));
+        };
+        let table = self.context.routines.transition_tables.borrow().table_of(handle)?;
+        table.page(handle, &|| self.wait_for_disk())
+    }
+
+    /// Waits until temporary file I/O may have made progress.
+    fn wait_for_disk(&self) -> SqlResult<()> {
+        self.wait(wait::pause_for(self.engine, DISK_POLL_INTERVAL))
     }
 
     /// Fires `deferred`, unless it has been dropped from `table`, the current definition.
@@ -575,7 +601,7 @@ impl ProceduralRunner for Callbacks<'_, '_> {
     fn fire_or_defer(&self, trigger: DeferredTrigger) -> SqlResult<()> {
         let mut routine_context = self.routine_context.borrow_mut();
         let transaction = routine_context.transaction()?;
-        if !DeferredTriggers::is_deferred(&trigger, &transaction.constraint_modes()) {
+        if !trigger.is_deferred(&transaction.constraint_modes()) {
             return routine_context.fire_constraint_trigger(&trigger, &trigger.table);
         }
         // A deferred trigger would fire after the restriction has ended, with the privileges of the
@@ -587,11 +613,15 @@ impl ProceduralRunner for Callbacks<'_, '_> {
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
         let memory = || routine_context.engine.statement_memory(&routine_context.context.memory);
-        transaction.deferred_triggers.borrow_mut().push(
-            transaction.completed_statements(),
-            trigger,
-            memory,
-        )
+        let time =
+            StepTime { loop_start: self.started_after, now: transaction.completed_statements() };
+        let queue = &transaction.deferred_triggers;
+        queue.borrow_mut().push(trigger, time, memory)?;
+        wait_for(&|| routine_context.wait_for_disk(), || queue.borrow_mut().poll_written())
+    }
+
+    fn add_paged_table(&self, rows: &Rc<TransitionRows>) -> u32 {
+        self.routine_context.borrow().context.routines.transition_tables.borrow_mut().add(rows)
     }
 
     fn as_owner(&self, owner: UserId, body: &mut dyn FnMut() -> SqlResult<()>) -> SqlResult<()> {
@@ -613,8 +643,7 @@ impl ProceduralRunner for Callbacks<'_, '_> {
     }
 
     fn wait_for_disk(&self) -> SqlResult<()> {
-        let routine_context = self.routine_context.borrow();
-        routine_context.wait(wait::pause_for(routine_context.engine, DISK_POLL_INTERVAL))
+        self.routine_context.borrow().wait_for_disk()
     }
 }
 

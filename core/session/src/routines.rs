@@ -4,12 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use basalt_base::SqlResult;
-use basalt_exec::procedural::{DeferredTrigger, StatementEvents};
-use basalt_exec::{ConstraintModes, Memory};
+use basalt_exec::Memory;
+use basalt_exec::procedural::{PagedTables, StatementEvents};
 use basalt_plan::Prepared;
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};
-use basalt_types::schema::Deferral;
 
 use crate::cursors::Cursors;
 use crate::engine::{Engine, Notice};
@@ -40,6 +39,7 @@ pub struct SessionRoutines {
     pub temporary: RefCell<TempTables>,
     /// The state of a `COPY FROM` that fires triggers, between its `INSERT` statements.
     pub copy: RefCell<Option<Box<CopyEvents>>>,
+    pub transition_tables: RefCell<PagedTables>,
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
     /// Whether a procedure has begun a transaction for which `transaction_timeout` has yet to start.
@@ -75,90 +75,6 @@ pub struct CopyEvents {
     pub memory: Option<Memory>,
     /// Whether the next statement ends the `COPY`.
     pub is_last: bool,
-}
-
-/// The invocations of constraint triggers that a transaction has deferred, in order.
-#[derive(Debug, Default)]
-pub struct DeferredTriggers {
-    entries: Vec<Entry>,
-    /// The position of each entry that has fired, with the number of completed statements then.
-    fired: Vec<(u64, usize)>,
-    memory: Option<Memory>,
-}
-
-#[derive(Debug)]
-struct Entry {
-    /// The number of completed statements when the invocation was deferred.
-    statement: u64,
-    trigger: DeferredTrigger,
-    has_fired: bool,
-}
-
-impl DeferredTriggers {
-    /// Returns whether `trigger` waits for the commit under `modes`.
-    pub fn is_deferred(trigger: &DeferredTrigger, modes: &ConstraintModes) -> bool {
-        let deferral = trigger.trigger.constraint.unwrap_or(Deferral::NotDeferrable);
-        modes.is_deferred(&trigger.table, &trigger.trigger.name, deferral)
-    }
-
-    pub fn has_pending(&self) -> bool {
-        self.entries.len() > self.fired.len()
-    }
-
-    /// Iterates over the invocations that have not fired.
-    pub fn pending(&self) -> impl Iterator<Item = &DeferredTrigger> {
-        self.entries.iter().filter(|entry| !entry.has_fired).map(|entry| &entry.trigger)
-    }
-
-    /// Adds an invocation after `statement` statements. The first one calls `memory` for an
-    /// account.
-    ///
-    /// # Errors
-    /// `53200` if its rows do not fit in that account.
-    pub fn push(
-        &mut self,
-        statement: u64,
-        trigger: DeferredTrigger,
-        memory: impl FnOnce() -> Memory,
-    ) -> SqlResult<()> {
-        let memory = self.memory.get_or_insert_with(memory);
-        memory.reserve(size_of::<Entry>())?;
-        trigger
-            .change
-            .old
-            .iter()
-            .chain(&trigger.change.new)
-            .try_for_each(|row| memory.reserve_row(row))?;
-        self.entries.push(Entry { statement, trigger, has_fired: false });
-        Ok(())
-    }
-
-    /// Returns the next invocation from position `from` on that is due under `modes`, and its
-    /// position. All are due for `None`. It counts as fired after `statement` statements.
-    pub fn take_due(
-        &mut self,
-        from: usize,
-        modes: Option<&ConstraintModes>,
-        statement: u64,
-    ) -> Option<(usize, DeferredTrigger)> {
-        let is_due = |entry: &Entry| {
-            !entry.has_fired
-                && !modes.is_some_and(|modes| DeferredTriggers::is_deferred(&entry.trigger, modes))
-        };
-        let at = from + self.entries.get(from..)?.iter().position(is_due)?;
-        self.entries[at].has_fired = true;
-        self.fired.push((statement, at));
-        Some((at, self.entries[at].trigger.clone()))
-    }
-
-    /// Restores the state after the first `done` statements.
-    pub(crate) fn roll_back_to(&mut self, done: u64) {
-        while let Some((_, at)) = self.fired.pop_if(|(statement, _)| *statement > done) {
-            self.entries[at].has_fired = false;
-        }
-        let kept = self.entries.partition_point(|entry| entry.statement <= done);
-        self.entries.truncate(kept);
-    }
 }
 
 impl<E: Engine> Session<E> {

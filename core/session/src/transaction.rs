@@ -13,6 +13,7 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_cluster::draft::Draft;
+use basalt_exec::procedural::DeferredTriggers;
 use basalt_exec::{
     ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory, PendingChildren,
 };
@@ -25,7 +26,6 @@ use crate::audit::PendingRecord;
 use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
 use crate::horizon::{Horizon, ReadReport};
-use crate::routines::DeferredTriggers;
 use crate::row_handles::RowHandles;
 use crate::settings::Settings;
 use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};

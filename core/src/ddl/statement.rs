@@ -681,7 +681,7 @@ fn check_no_pending_triggers(
 ) -> SqlResult<()> {
     let Plan::Ddl(Ddl { tag, request, .. }, _) = &prepared.plan else { return Ok(()) };
     let deferred = transaction.deferred_triggers.borrow();
-    match deferred.pending().find_map(|pending| tables.get(&pending.table.id)) {
+    match deferred.pending_tables().find_map(|pending| tables.get(&pending.id)) {
         Some(table) if !matches!(request, Some(DdlRequest::Trigger { .. })) => {
             let tag = tag.replace("TRUNCATE TABLE", "TRUNCATE");
             let message =

@@ -63,6 +63,7 @@ mod isolation;
 mod isolation_under_load;
 mod job_queue;
 mod large_commit;
+mod large_statements;
 mod large_transactions;
 mod live_copy;
 mod load_balancing;

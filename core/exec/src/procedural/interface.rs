@@ -1,5 +1,6 @@
 //! The interface between a procedural statement and the SQL runner on which it runs.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -15,7 +16,9 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent};
 
 use crate::operator::Row;
+use crate::spill::wait_for;
 use crate::time_slice::SLICE_ROWS;
+use crate::write::transition_tables::{TransitionRows, TransitionTable};
 use crate::{ExecContext, Memory, PendingChildren, Reader, ReturningSink, RowSink};
 
 /// A procedural statement and its environment.
@@ -71,6 +74,15 @@ impl ExecContext<'_> {
             &mut ReturningSink { rows: &mut rows, memory: self.memory },
         )?;
         Ok(rows)
+    }
+
+    /// Calls `poll` until it is ready, and suspends the statement while that waits for a temporary
+    /// file.
+    pub(crate) fn wait_for_disk<T>(
+        &self,
+        poll: impl FnMut() -> Poll<SqlResult<T>>,
+    ) -> SqlResult<T> {
+        wait_for(&|| self.sql_runner()?.wait_for_disk(), poll)
     }
 
     /// Calls `advance` until it is ready, each time with a new time slice that is charged to the
@@ -149,6 +161,9 @@ pub trait ProceduralRunner {
     /// Fires a constraint trigger, or queues it for the commit if it is deferred.
     fn fire_or_defer(&self, trigger: DeferredTrigger) -> SqlResult<()>;
 
+    /// [Adds](super::PagedTables::add) a transition table to those of the session.
+    fn add_paged_table(&self, rows: &Rc<TransitionRows>) -> u32;
+
     /// Runs `body` with the privileges of the role `owner`.
     fn as_owner(&self, owner: UserId, body: &mut dyn FnMut() -> SqlResult<()>) -> SqlResult<()>;
 
@@ -181,13 +196,6 @@ impl TriggerCall<'_> {
     pub fn new_fields(&self) -> Option<Vec<Datum>> {
         self.new.map(|row| visible(self.table, row))
     }
-}
-
-/// The old or new versions of all rows that a statement has changed.
-pub struct TransitionTable {
-    pub name: String,
-    /// An array of values of the table's row type.
-    pub rows: Datum,
 }
 
 /// An invocation of a constraint trigger, which can outlive its statement.

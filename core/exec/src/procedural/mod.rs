@@ -8,8 +8,10 @@
 //! |---|---|
 //! | `interface` | the SQL runner, and the data that passes through it |
 //! | `runner`, `part_rows` | subqueries and parts, which run on demand |
+//! | `deferred_triggers` | the trigger calls that wait for the commit |
 //! | `suspended` | a lazy query between two fetches |
 
+mod deferred_triggers;
 mod interface;
 pub(crate) mod part_rows;
 mod runner;
@@ -24,10 +26,12 @@ use basalt_types::Datum;
 use basalt_types::trigger::TriggerEvent;
 
 pub use crate::write::StatementEvents;
+pub use crate::write::transition_tables::{PagedTables, TransitionRows, TransitionTable};
+pub use deferred_triggers::{DeferredTriggers, StepTime};
 pub(crate) use interface::visible;
 pub use interface::{
     DeferredTrigger, PendingWrites, ProceduralContext, ProceduralRunner, ProceduralStatement,
-    TransitionTable, TriggerCall,
+    TriggerCall,
 };
 pub use suspended::SuspendedQuery;
 
@@ -101,10 +105,10 @@ impl ProceduralStatement<'_> {
         let state = &RunState::new(self.prepared, self.eval.params);
         let (runner, mut triggers) = (Runner { statement: self, state }, TriggerQueue::default());
         for table in &self.plan.tables {
-            let group = runner.drive(|context| {
-                Poll::Ready(triggers.begin_group(table, TriggerEvent::Truncate, &[], context))
+            runner.drive(|context| {
+                let group = triggers.begin_group(table, TriggerEvent::Truncate, &[], context)?;
+                Poll::Ready(triggers.end_group(group, 0, context))
             })?;
-            triggers.end_group(group);
         }
         truncate()?;
         runner.drive(|context| Poll::Ready(triggers.fire_queued(context)))

@@ -74,18 +74,26 @@ impl RowStore {
         spilled.end_block()
     }
 
+    /// Like [`RowStore::push`], for a store that is one of the [buffers](Memory::buffer_bytes) of a
+    /// large write.
+    pub fn push_buffered(&mut self, row: Row, memory: &Memory) -> SqlResult<()> {
+        self.push(row, memory)?;
+        self.spill_above(memory.buffer_bytes(), memory);
+        Ok(())
+    }
+
     /// Sends all later rows to a temporary file if the rows so far take more than `bytes_max` bytes.
-    pub fn spill_above(&mut self, bytes_max: usize, memory: &Memory) {
+    fn spill_above(&mut self, bytes_max: usize, memory: &Memory) {
         if self.spilled.is_none() && self.bytes > bytes_max {
             self.spilled = memory.spool().map(|spool| SpilledRows::new(spool, self.first.len()));
         }
     }
 
-    /// Returns the row at the position `at`, which must exist.
-    pub fn poll_row(&mut self, at: usize, memory: &Memory) -> Poll<SqlResult<&Row>> {
+    /// Returns the row at the position `at`, which must exist. The caller must wait for the disk itself.
+    pub fn poll_row(&mut self, at: usize) -> Poll<SqlResult<&Row>> {
         match &mut self.spilled {
             Some(spilled) if at >= self.first.len() => {
-                spilled.poll_rows(at, memory).map_ok(|rows| &rows[0])
+                spilled.poll_rows(at).map_ok(|rows| &rows[0])
             }
             _ => Poll::Ready(Ok(&self.first[at])),
         }
@@ -93,8 +101,12 @@ impl RowStore {
 
     /// Returns `Ready` once no block waits to be written.
     pub fn poll_flush(&mut self, memory: &Memory) -> Poll<SqlResult<()>> {
-        let Some(spilled) = &mut self.spilled else { return Poll::Ready(Ok(())) };
-        as_disk_wait(spilled.spool.poll_flush(), memory)
+        as_disk_wait(self.poll_written(), memory)
+    }
+
+    /// Like [`RowStore::poll_flush`], for a caller that waits for the disk itself.
+    pub fn poll_written(&mut self) -> Poll<SqlResult<()>> {
+        self.spilled.as_mut().map_or(Poll::Ready(Ok(())), |spilled| spilled.spool.poll_flush())
     }
 
     /// Returns up to one batch of the rows from position `at` on, and charges them to the time
@@ -105,7 +117,7 @@ impl RowStore {
         }
         let rest = match &mut self.spilled {
             Some(spilled) if at >= self.first.len() => {
-                ready!(spilled.poll_rows(at, context.memory))?
+                ready!(as_disk_wait(spilled.poll_rows(at), context.memory))?
             }
             _ => &self.first[at..],
         };
@@ -139,7 +151,7 @@ impl SpilledRows {
     }
 
     /// Returns the rows from position `at` to the end of their block.
-    fn poll_rows(&mut self, at: usize, memory: &Memory) -> Poll<SqlResult<&[Row]>> {
+    fn poll_rows(&mut self, at: usize) -> Poll<SqlResult<&[Row]>> {
         let block = self.starts.partition_point(|start| *start <= at) - 1;
         let offset = at - self.starts[block];
         if block == self.starts.len() - 1 {
@@ -148,8 +160,8 @@ impl SpilledRows {
         let decoded = match self.decoded.take() {
             Some((known, rows)) if known == block => rows,
             _ => {
-                ready!(as_disk_wait(self.spool.poll_flush(), memory))?;
-                let bytes = ready!(as_disk_wait(self.spool.poll_get(block), memory))?;
+                ready!(self.spool.poll_flush())?;
+                let bytes = ready!(self.spool.poll_get(block))?;
                 let mut reader = Reader::new(bytes, "a temporary file");
                 let rows = (self.starts[block]..self.starts[block + 1]).map(|_| {
                     Row::read(&mut reader).map_err(|error| SqlError::internal(error.to_string()))

@@ -12,7 +12,7 @@ use crate::memory::Spill;
 use crate::operator::Row;
 
 /// The name of the data in decoding errors.
-const DECODE_CONTEXT: &str = "a temporary file";
+pub const DECODE_CONTEXT: &str = "a temporary file";
 
 /// A temporary file of rows. All rows are written first and then read back in the same order.
 pub struct RowSpillFile {
@@ -67,7 +67,7 @@ impl RowSpillFile {
                 None => return Ok(None),
             }
         }
-        Row::read(&mut self.read).map(Some).map_err(|error| SqlError::internal(error.to_string()))
+        Row::read(&mut self.read).map(Some).map_err(decoding_error)
     }
 
     /// Submits the write buffer to the disk.
@@ -77,6 +77,11 @@ impl RowSpillFile {
         let block = std::mem::replace(&mut self.block, next);
         self.file.write(block.into_bytes()).map_err(to_sql_error)
     }
+}
+
+/// Converts the failure to decode the contents of a temporary file to an internal error.
+pub fn decoding_error(error: impl std::fmt::Display) -> SqlError {
+    SqlError::internal(error.to_string())
 }
 
 /// Converts a disk error to 53100 if the disk is full, and to 58030 otherwise.

@@ -21,10 +21,10 @@
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
 //! | `change_order` | the order in which subscribers receive the changes |
-//! | `change_list` | the changes that are kept for the end of the statement |
+//! | `change_list`, `transition_tables` | the changes that are kept for the end of the statement |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
-mod change_list;
+pub(crate) mod change_list;
 mod change_map;
 pub mod change_order;
 pub(super) mod exclusion;
@@ -41,6 +41,7 @@ pub mod statement;
 pub(super) mod step;
 pub mod table_rewrite;
 mod table_writer;
+pub(crate) mod transition_tables;
 pub mod triggers;
 mod unique_key;
 mod upsert_batch;
@@ -52,6 +53,7 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlResult, TableId};
 use basalt_plan::Prepared;
 
+use crate::spill::key_set::KeySet;
 use crate::{CommandTag, ExecContext, ExecOutcome};
 use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue};
 use triggers::TriggerQueue;
@@ -97,8 +99,8 @@ pub struct StatementWrites<'p> {
     /// The last statement whose writes a procedural statement saw when it read the rows that it is
     /// changing, or `None` if it read them from its snapshot.
     read_after: Option<u64>,
-    /// The memory of the foreign key work in `events`.
-    key_bytes: usize,
+    /// The locations of the rows that a procedural statement has changed and may find again.
+    changed_rows: KeySet,
     /// Whether [`WriteSets::lock_removed_rows`] has run, before the first referential action.
     has_locked_parents: bool,
     /// The writes that have left `sets`.
@@ -116,7 +118,7 @@ impl<'p> StatementWrites<'p> {
             routed_tables: Vec::new(),
             queued_bytes: 0,
             read_after: None,
-            key_bytes: 0,
+            changed_rows: KeySet::default(),
             has_locked_parents: false,
             output: DrainedWrites::default(),
         }

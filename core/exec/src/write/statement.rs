@@ -13,11 +13,11 @@ use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::TriggerEvent;
 
+use super::StatementWrites;
 use super::row_builder::RowBuilder;
 use super::row_query::RowQueryExec;
 use super::row_rules::{RowRules, assign};
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
-use super::{StatementWrites, final_stages};
 use crate::open::open;
 use crate::operator::{BatchOutput, ExecNode, Row, eval_exprs};
 use crate::remote::prefetch::{self, Lookahead, announce_nextval};
@@ -164,7 +164,7 @@ impl<'p> DmlExec<'p> {
         if let Phase::CheckKeys(Some(error)) = &self.phase {
             return Poll::Ready(Err(error.clone()));
         }
-        self.writer.end(writes);
+        self.writer.end(writes, context)?;
         Poll::Ready(Ok(match self.command {
             Command::Insert | Command::Upsert(..) => CommandTag::Insert(self.writer.count),
             Command::Update(_) => CommandTag::Update(self.writer.count),
@@ -184,9 +184,7 @@ impl<'p> DmlExec<'p> {
                 ready!(self.finish_clause(writes, context, sink))?;
             } else if let Some(row) = self.pending.next() {
                 self.change_row(row, writes, context, sink)?;
-                if writes.prepared.is_oversized() {
-                    final_stages::enforce_keys_early(&self.writer, writes, context)?;
-                }
+                self.writer.limit_key_queue(writes, context)?;
             } else if let Some(rows) = self.encoded.as_mut().filter(|rows| rows.has_next()) {
                 rows.write_next(&mut self.writer, writes, context)?;
             } else if ready!(self.read_batch(writes, context))? {

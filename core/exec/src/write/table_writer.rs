@@ -14,7 +14,7 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::row_query::RowQueryExec;
-use super::row_rules::{ROUTING_ROWS, RowRules};
+use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use super::triggers::observes_action_order;
 use super::write_set::{Change, KeyCheck};
 use super::{StatementEvents, StatementWrites, exclusions};
@@ -166,12 +166,16 @@ impl<'p> TableWriter<'p> {
     }
 
     /// Queues the command's referential actions and `AFTER` statement triggers.
-    pub fn end(&self, writes: &mut StatementWrites<'p>) {
+    pub fn end(
+        &self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
         let command = writes.events.keys.end_command();
         for (_, group) in self.groups.iter().rev() {
-            writes.events.triggers.end_group(*group);
+            writes.events.triggers.end_group(*group, command, context)?;
         }
-        writes.events.triggers.end_command(command);
+        Ok(())
     }
 
     /// Returns whether the statement has already updated or deleted the stored `row`.
@@ -185,7 +189,10 @@ impl<'p> TableWriter<'p> {
             return Ok(false);
         }
         let (rules, location) = self.locate(row, context)?;
-        Ok(writes.sets.of(rules).has_removed(&location))
+        if self.procedural.is_none() {
+            return Ok(writes.sets.of(rules).has_removed(&location));
+        }
+        writes.changed_rows.contains(changed_row(RowVersion::Old, rules, &location), context)
     }
 
     /// Returns whether the statement itself has written the current `row`.
@@ -196,7 +203,10 @@ impl<'p> TableWriter<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
         let (rules, location) = self.locate(row, context)?;
-        Ok(writes.sets.of(rules).has_written(&location))
+        if self.procedural.is_none() {
+            return Ok(writes.sets.of(rules).has_written(&location));
+        }
+        writes.changed_rows.contains(changed_row(RowVersion::New, rules, &location), context)
     }
 
     /// Checks `row` against the policies and view conditions for its `version`.
@@ -401,19 +411,50 @@ impl<'p> TableWriter<'p> {
             RowChange::new(change.old, change.new),
             writes.read_after,
         )?;
-        if self.mode.keys == KeyDependence::Simultaneous {
-            return flush_dependent_keys(writes, context);
+        if !self.is_batch_full(writes.queued_bytes, writes, context.memory) {
+            return Ok(());
         }
-        if writes.queued_bytes >= batch_bytes(context.memory)
-            || self.should_release(writes.queued_bytes, context.memory)
-        {
-            writes.flush(context)?;
+        self.end_batch(writes, context)
+    }
+
+    /// Moves the foreign key work of a procedural statement to a temporary file if it takes too much
+    /// memory. Must be called between two rows.
+    #[inline]
+    pub(super) fn limit_key_queue(
+        &self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let held = if self.procedural.is_some() { writes.events.keys.bytes() } else { 0 };
+        if held == 0 || !self.is_batch_full(held, writes, context.memory) {
+            return Ok(());
         }
-        Ok(())
+        // The unique keys then show that no row so far has taken a key that a later row gives up.
+        self.end_batch(writes, context)?;
+        writes.events.keys.spill(context)
+    }
+
+    /// Returns whether a batch must end because one of its buffers has `held` bytes.
+    fn is_batch_full(&self, held: usize, writes: &StatementWrites<'p>, memory: &Memory) -> bool {
+        match self.mode.keys {
+            KeyDependence::Simultaneous => is_dependent_batch_full(held, writes, memory),
+            _ => held >= batch_bytes(memory) || self.should_release(held, memory),
+        }
+    }
+
+    fn end_batch(
+        &self,
+        writes: &mut StatementWrites<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        match self.mode.keys {
+            KeyDependence::Simultaneous => flush_dependent_keys(writes, context),
+            _ => writes.flush(context),
+        }
     }
 
     /// Returns whether to end a batch early in order to release the `held` bytes of its work.
-    pub(super) fn should_release(&self, held: usize, memory: &Memory) -> bool {
+    fn should_release(&self, held: usize, memory: &Memory) -> bool {
         // Each batch can cost several round trips, so the number of batches that the simulator
         // forces must not be proportional to the number of rows.
         let may_force = self.count < FORCED_BATCH_ROWS || self.count.is_power_of_two();
@@ -434,7 +475,7 @@ impl<'p> TableWriter<'p> {
             self.check_policies(CheckedRow::Written, row, context)?;
         }
         if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
-            let (keys, bytes) = (&mut writes.events.keys, &mut writes.key_bytes);
+            let keys = &mut writes.events.keys;
             keys.has_pending_check = !plan.omits_rechecks;
             if let Some(old) = change.old.filter(|_| plan.omits_rechecks) {
                 let pending = match context.procedural {
@@ -444,7 +485,7 @@ impl<'p> TableWriter<'p> {
                 keys.has_pending_check = !pending.is_empty()
                     && pending.contains(self.rules.table.id, self.rules.locate(old)?.1);
             }
-            context.memory.track(bytes, || keys.add(plan, table, change, context))?;
+            keys.add(plan, table, change, context)?;
         }
         if let Some(old) = change.old.filter(|_| self.mode.precedes_locks && !self.is_view()) {
             let location = self.rules.locate(old)?;
@@ -454,7 +495,11 @@ impl<'p> TableWriter<'p> {
         if self.procedural.is_some() && !self.is_view() {
             let old = change.old.filter(|_| self.mode.revisits_old_rows);
             let new = change.new.filter(|_| self.mode.revisits_new_rows);
-            writes.sets.of(self.rules).record_locations(Change::new(old, new), context)?;
+            for (version, row) in [(RowVersion::Old, old), (RowVersion::New, new)] {
+                let Some(row) = row else { continue };
+                let entry = changed_row(version, self.rules, &self.rules.locate(row)?);
+                writes.changed_rows.insert(entry, context)?;
+            }
         }
         self.record(change, writes, context)
     }
@@ -471,11 +516,12 @@ impl<'p> TableWriter<'p> {
         let Some(table) = self.procedural else { return Ok(()) };
         let group = self.group(table, event_of(change.old, change.new), writes)?;
         let StatementEvents { triggers, keys } = &mut writes.events;
-        let has_queued = triggers.record(group, &self.assigned, change, context)?;
+        let command = keys.running_command();
+        let has_queued = triggers.record(group, command, &self.assigned, change, context)?;
         if self.related.is_some()
             && (has_queued || self.alternates_actions || triggers.groups[group].has_early_triggers)
         {
-            triggers.end_command(keys.end_row());
+            keys.end_row();
         }
         Ok(())
     }
@@ -512,25 +558,26 @@ pub(super) fn upsert(
 }
 
 /// Returns the size of the rows at which a procedural statement writes a batch.
-pub(super) fn batch_bytes(memory: &Memory) -> usize {
+fn batch_bytes(memory: &Memory) -> usize {
     BATCH_BYTES_MAX.min(memory.buffer_bytes())
 }
 
-/// Writes the queued changes of a command whose rows may take each other's keys, but only if the
-/// command would otherwise run out of memory. A row then cannot take a key that a later batch gives
-/// up. PostgreSQL, which checks after each row, has the same restriction for its own order of rows.
+/// Returns whether a command whose rows may take each other's keys must end its batch, because it
+/// would otherwise run out of memory. The batch has `held` bytes in one of its buffers.
+fn is_dependent_batch_full(held: usize, writes: &StatementWrites<'_>, memory: &Memory) -> bool {
+    // An oversized statement is already known not to fit.
+    let bytes_max =
+        if writes.prepared.is_oversized() { batch_bytes(memory) } else { memory.limit() / 2 };
+    held >= DEPENDENT_BATCH_BYTES_MIN && (held >= bytes_max || memory.is_short(held))
+}
+
+/// Writes the queued changes of a command whose rows may take each other's keys. A row then cannot
+/// take a key that a later batch gives up. PostgreSQL, which checks after each row, has the same
+/// restriction for its own order of rows.
 fn flush_dependent_keys(
     writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
-    // An oversized statement is already known not to fit.
-    let bytes_max = match writes.prepared.is_oversized() {
-        true => batch_bytes(context.memory),
-        false => context.memory.limit() / 2,
-    };
-    if writes.queued_bytes < bytes_max.max(DEPENDENT_BATCH_BYTES_MIN) {
-        return Ok(());
-    }
     writes.flush(context).map_err(|error| match error.state {
         SqlState::UniqueViolation => error.with_hint(
             "A statement of this size checks its keys in batches, so a row cannot take a key \
@@ -538,6 +585,19 @@ fn flush_dependent_keys(
         ),
         _ => error,
     })
+}
+
+/// The version of a changed row that has been at a location.
+#[derive(Clone, Copy)]
+enum RowVersion {
+    Old,
+    New,
+}
+
+/// Returns the entry in [`StatementWrites::changed_rows`] for the `version` of a row of `rules`.
+fn changed_row(version: RowVersion, rules: RowRules<'_>, (bucket, key): &RowLocation) -> Vec<u8> {
+    let (table, bucket) = (rules.table.id.0.to_be_bytes(), bucket.0.to_be_bytes());
+    [&[version as u8][..], &table, &bucket, key].concat()
 }
 
 fn event_of(old: Option<&[Datum]>, new: Option<&[Datum]>) -> TriggerEvent {

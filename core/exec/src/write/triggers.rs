@@ -10,20 +10,25 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
+use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan};
 use basalt_plan::procedural::{BoundTrigger, ChangedTable};
+use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerTiming};
-use basalt_types::{Datum, Record};
+use itertools::Itertools;
 
 use super::change_list::ChangeList;
 use super::write_set::Change;
+use super::{exclusions, transition_tables};
 use crate::ExecContext;
 use crate::operator::Row;
-use crate::procedural::{DeferredTrigger, TransitionTable, TriggerCall, visible};
+use crate::procedural::{DeferredTrigger, TransitionTable, TriggerCall};
+use crate::spill::record_queue::RecordQueue;
 
 /// The start of the names of PostgreSQL's triggers for foreign keys.
 const FOREIGN_KEY_TRIGGERS: &str = "RI_ConstraintTrigger_";
@@ -36,6 +41,10 @@ fn precedes_foreign_keys(trigger: &BoundTrigger) -> bool {
 /// Returns whether `trigger` is an `AFTER` row trigger.
 pub(super) fn is_after_row(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
     def.timing == TriggerTiming::After && def.is_per_row
+}
+
+fn has_transition_tables(BoundTrigger { def, .. }: &BoundTrigger) -> bool {
+    def.old_table.is_some() || def.new_table.is_some()
 }
 
 /// Returns whether row triggers can tell in which order the referential actions of several foreign
@@ -67,7 +76,9 @@ pub(super) fn observes_action_order(plan: &ForeignKeyPlan, parent: usize) -> boo
 #[derive(Default)]
 pub struct TriggerQueue {
     pub(super) groups: Vec<Group>,
-    queue: VecDeque<QueuedTrigger>,
+    /// The first entries of the queue, and the encoded ones that follow them.
+    head: VecDeque<QueuedTrigger>,
+    queue: RecordQueue,
     /// The transition tables that row triggers have read, by group, trigger and number of changes.
     transition_tables: BTreeMap<(usize, usize, usize), Vec<TransitionTable>>,
 }
@@ -79,7 +90,7 @@ pub(super) struct Group {
     /// The columns that any of the updates assigns.
     columns: Vec<ColumnIndex>,
     /// The changes, if an `AFTER` trigger or an exclusion constraint needs them.
-    pub changes: ChangeList,
+    pub changes: Rc<ChangeList>,
     keeps_changes: bool,
     /// Whether a trigger for the event [precedes the foreign keys](precedes_foreign_keys).
     pub has_early_triggers: bool,
@@ -87,6 +98,8 @@ pub(super) struct Group {
     pub checked_changes: usize,
     /// The number of queued triggers that [precede the foreign keys](precedes_foreign_keys).
     early_triggers: usize,
+    /// The number of queued entries for the statement triggers, of which only the last fires them.
+    statement_entries: usize,
     /// The number of `changes` from which a referential action comes, in PostgreSQL, after a row
     /// trigger has read the transition tables. `None` if no such trigger has been queued.
     transition_limit: Option<usize>,
@@ -98,12 +111,32 @@ pub(super) struct Group {
 }
 
 /// The `AFTER` triggers of a group that are due.
-pub(super) struct QueuedTrigger {
+#[derive(Clone, Copy)]
+struct QueuedTrigger {
     group: usize,
     /// The positions of the trigger and the change, or `None` for all statement triggers.
     row: Option<(usize, usize)>,
-    /// The number of the command that has queued the triggers, or `None` while it is running.
-    command: Option<usize>,
+    /// The number of the command that has queued the triggers.
+    command: usize,
+}
+
+impl QueuedTrigger {
+    fn write(self, writer: &mut Writer) {
+        writer.varint(self.group as u64);
+        writer.option(self.row, |writer, (trigger, change)| {
+            writer.varint(trigger as u64);
+            writer.varint(change as u64);
+        });
+        writer.varint(self.command as u64);
+    }
+
+    fn read(reader: &mut Reader) -> CodecResult<QueuedTrigger> {
+        Ok(QueuedTrigger {
+            group: reader.varint_as()?,
+            row: reader.option(|reader| Ok((reader.varint_as()?, reader.varint_as()?)))?,
+            command: reader.varint_as()?,
+        })
+    }
 }
 
 impl TriggerQueue {
@@ -143,7 +176,7 @@ impl TriggerQueue {
                 table: table.clone(),
                 event,
                 columns: Vec::new(),
-                changes: ChangeList::new(event),
+                changes: Rc::new(ChangeList::new(event)),
                 keeps_changes: !table.exclusions.is_empty()
                     || table.triggers.iter().any(needs_rows),
                 has_early_triggers: (table.triggers.iter()).any(|trigger| {
@@ -151,6 +184,7 @@ impl TriggerQueue {
                 }),
                 checked_changes: 0,
                 early_triggers: 0,
+                statement_entries: 0,
                 transition_limit: None,
                 is_named: false,
                 is_closed: false,
@@ -173,54 +207,24 @@ impl TriggerQueue {
         })
     }
 
-    /// Queues the statement triggers of `group`. They fire once, after its last change.
-    pub fn end_group(&mut self, group: usize) {
-        let earlier =
-            self.queue.iter().rposition(|queued| queued.group == group && queued.row.is_none());
-        if let Some(at) = earlier {
-            self.queue.remove(at);
-        }
-        self.queue.push_back(QueuedTrigger { group, row: None, command: None });
-    }
-
-    /// Assigns the triggers that have just been queued to the finished command `number`.
-    pub(super) fn end_command(&mut self, number: usize) {
-        let recent = self.queue.iter_mut().rev().take_while(|queued| queued.command.is_none());
-        recent.for_each(|queued| queued.command = Some(number));
-    }
-
-    /// Removes and returns the queued triggers of the commands before `command`.
-    pub(super) fn take_before(&mut self, command: usize) -> Vec<QueuedTrigger> {
-        let is_due = |queued: &&QueuedTrigger| queued.command.is_some_and(|own| own < command);
-        self.take(self.queue.iter().take_while(is_due).count())
-    }
-
-    /// Removes and returns the first `count` queued triggers.
-    fn take(&mut self, count: usize) -> Vec<QueuedTrigger> {
-        let due: Vec<QueuedTrigger> = self.queue.drain(..count).collect();
-        let has_tables = |BoundTrigger { def, .. }: &BoundTrigger| {
-            def.old_table.is_some() || def.new_table.is_some()
-        };
-        for queued in &due {
-            let group = &mut self.groups[queued.group];
-            if let Some((number, _)) = queued.row {
-                let trigger = &group.table.triggers[number];
-                group.early_triggers -= usize::from(precedes_foreign_keys(trigger));
-                group.is_closed |= has_tables(trigger);
-            } else {
-                let triggers = group.triggers(TriggerTiming::After, false, &group.columns);
-                let reads_tables = triggers.map(|(_, trigger)| trigger).any(has_tables);
-                group.is_closed |= reads_tables;
-            }
-        }
-        due
+    /// Queues the statement triggers of `group` for the finished `command`. They fire once, after the
+    /// group's last change.
+    pub fn end_group(
+        &mut self,
+        group: usize,
+        command: usize,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        self.groups[group].statement_entries += 1;
+        self.queue.push(|writer| QueuedTrigger { group, row: None, command }.write(writer), context)
     }
 
     /// Adds a `change` that has been made to the group at `position`, and queues its row triggers.
-    /// `assigned` are the columns that its command assigns. Returns whether any has been queued.
+    /// `assigned` are the columns that its `command` assigns. Returns whether any has been queued.
     pub(super) fn record(
         &mut self,
         position: usize,
+        command: usize,
         assigned: &[ColumnIndex],
         change: Change<'_>,
         context: &ExecContext<'_>,
@@ -229,16 +233,17 @@ impl TriggerQueue {
         if !group.keeps_changes {
             return Ok(false);
         }
-        let queued_before = self.queue.len();
+        let mut has_queued = false;
         let (mut early_triggers, mut limit) = (group.early_triggers, group.transition_limit);
         for (number, trigger) in group.triggers(TriggerTiming::After, true, assigned) {
             if group.holds(trigger, old, new, context)? {
-                context.memory.reserve(size_of::<QueuedTrigger>())?;
                 let row = Some((number, group.changes.len()));
-                self.queue.push_back(QueuedTrigger { group: position, row, command: None });
+                let queued = QueuedTrigger { group: position, row, command };
+                self.queue.push(|writer| queued.write(writer), context)?;
+                has_queued = true;
                 let is_early = precedes_foreign_keys(trigger);
                 early_triggers += usize::from(is_early);
-                if trigger.def.old_table.is_some() || trigger.def.new_table.is_some() {
+                if has_transition_tables(trigger) {
                     // A late trigger follows the action for its own row, but no other.
                     limit = limit.or(Some(group.changes.len() + if is_early { 1 } else { 2 }));
                 }
@@ -246,7 +251,7 @@ impl TriggerQueue {
         }
         (group.early_triggers, group.transition_limit) = (early_triggers, limit);
         group.changes.push(change, context)?;
-        Ok(self.queue.len() > queued_before)
+        Ok(has_queued)
     }
 
     /// Fails with SQLSTATE 0A000 if PostgreSQL would begin new transition tables for the changes
@@ -268,75 +273,139 @@ impl TriggerQueue {
         Err(SqlError::unsupported(feature).with_hint("Use a statement trigger instead."))
     }
 
-    /// Removes and returns the queued triggers up to the last one that [precedes the foreign
+    /// Fires the queued triggers of the commands before `command`.
+    pub(super) fn fire_earlier_commands(
+        &mut self,
+        command: usize,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        self.fire_while(|_, queued| queued.command < command, context)
+    }
+
+    /// Fires the queued triggers up to the last one that [precedes the foreign
     /// keys](precedes_foreign_keys) of a table that satisfies `is_due`. With a `last_command`,
     /// omits those of later commands.
-    pub(super) fn take_early(
+    pub(super) fn fire_early(
         &mut self,
         is_due: impl Fn(TableId) -> bool,
         last_command: Option<usize>,
-    ) -> Vec<QueuedTrigger> {
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
         let has_due = |group: &Group| group.early_triggers > 0 && is_due(group.table.table.id);
-        let due_groups: Vec<bool> = self.groups.iter().map(has_due).collect();
-        if !due_groups.contains(&true) {
-            return Vec::new();
+        let due_groups: Vec<usize> = self.groups.iter().positions(has_due).collect();
+        if due_groups.is_empty() {
+            return Ok(());
         }
-        let is_within =
-            |queued: &&QueuedTrigger| last_command.is_none() || queued.command <= last_command;
-        let is_early = |queued: &QueuedTrigger| {
-            let triggers = &self.groups[queued.group].table.triggers;
-            due_groups[queued.group]
-                && queued.row.is_some_and(|(number, _)| precedes_foreign_keys(&triggers[number]))
+        let Some(last_command) = last_command else {
+            let remains =
+                |groups: &[Group]| due_groups.iter().any(|at| groups[*at].early_triggers > 0);
+            return self.fire_while(|groups, _| remains(groups), context);
         };
-        let within = self.queue.iter().take_while(is_within).count();
-        self.take(self.queue.range(..within).rposition(is_early).map_or(0, |last| last + 1))
+        // Each row with such a trigger counts as a command, so this looks only a few entries ahead.
+        let (mut seen, mut count) = (0, 0);
+        while let Some(queued) = self.peek(seen, context)?
+            && queued.command <= last_command
+        {
+            seen += 1;
+            let triggers = &self.groups[queued.group].table.triggers;
+            if due_groups.contains(&queued.group)
+                && queued.row.is_some_and(|(number, _)| precedes_foreign_keys(&triggers[number]))
+            {
+                count = seen;
+            }
+        }
+        let mut due = 0..count;
+        self.fire_while(|_, _| due.next().is_some(), context)
     }
 
     /// Fires the queued `AFTER` triggers.
     pub fn fire_queued(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        let due = Vec::from(std::mem::take(&mut self.queue));
-        self.fire(&due, context)
+        self.fire_while(|_, _| true, context)
     }
 
-    /// Fires the `due` triggers, which belong to this queue's groups.
-    pub(super) fn fire(
+    /// Returns the entry at the position `at` of the queue, or `None` if there are fewer.
+    fn peek(&mut self, at: usize, context: &ExecContext<'_>) -> SqlResult<Option<QueuedTrigger>> {
+        while self.head.len() <= at && !self.queue.is_empty() {
+            context.memory.reserve(size_of::<QueuedTrigger>())?;
+            self.head.push_back(self.queue.pop(QueuedTrigger::read, context)?);
+        }
+        Ok(self.head.get(at).copied())
+    }
+
+    /// Removes and fires the queued triggers, up to the first that `is_due` rejects.
+    fn fire_while(
         &mut self,
-        due: &[QueuedTrigger],
+        mut is_due: impl FnMut(&[Group], QueuedTrigger) -> bool,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let sql_runner = context.sql_runner()?;
-        for queued in due {
-            let group = &self.groups[queued.group];
-            let Some((number, change)) = queued.row else {
-                group.fire_for_statement(TriggerTiming::After, context)?;
-                continue;
-            };
-            let (trigger, change) =
-                (&group.table.triggers[number], group.changes.get(change, context)?);
-            if trigger.def.constraint.is_some() {
-                sql_runner.fire_or_defer(DeferredTrigger {
-                    table: group.table.table.clone(),
-                    trigger: trigger.def.clone(),
-                    event: group.event,
-                    row_type: group.table.row_type,
-                    change,
-                    recheck: None,
-                })?;
+        let mut is_first = true;
+        while let Some(queued) = self.peek(0, context)?
+            && is_due(&self.groups, queued)
+        {
+            self.head.pop_front();
+            context.memory.release(size_of::<QueuedTrigger>());
+            if !self.groups[queued.group].dequeue(queued) {
+                context.sql_runner()?.charge(1)?;
                 continue;
             }
-            let transition_tables =
-                match self.transition_tables.entry((queued.group, number, group.changes.len())) {
-                    Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => new.insert(group.transition_tables(trigger, context)?),
-                };
-            let call = group.call(trigger, change.old.as_deref(), change.new.as_deref());
-            sql_runner.fire(&TriggerCall { transition_tables, ..call })?;
+            if std::mem::take(&mut is_first) {
+                // No `AFTER` trigger may see or repair a row that violates an exclusion constraint.
+                exclusions::enforce(self, context)?;
+            }
+            self.fire(queued, context)?;
         }
         Ok(())
+    }
+
+    fn fire(&mut self, queued: QueuedTrigger, context: &ExecContext<'_>) -> SqlResult<()> {
+        let (sql_runner, group) = (context.sql_runner()?, &self.groups[queued.group]);
+        let Some((number, change)) = queued.row else {
+            return group.fire_for_statement(TriggerTiming::After, context);
+        };
+        let (trigger, change) =
+            (&group.table.triggers[number], group.changes.get(change, context)?);
+        if trigger.def.constraint.is_some() {
+            return sql_runner.fire_or_defer(DeferredTrigger {
+                table: group.table.table.clone(),
+                trigger: trigger.def.clone(),
+                event: group.event,
+                row_type: group.table.row_type,
+                change,
+                recheck: None,
+            });
+        }
+        let call = group.call(trigger, change.old.as_deref(), change.new.as_deref());
+        if !has_transition_tables(trigger) {
+            return sql_runner.fire(&call).map(drop);
+        }
+        let transition_tables =
+            match self.transition_tables.entry((queued.group, number, group.changes.len())) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(group.transition_tables(trigger, context)?),
+            };
+        sql_runner.fire(&TriggerCall { transition_tables, ..call }).map(drop)
     }
 }
 
 impl Group {
+    /// Records that `queued` has left the queue. Returns false if a later entry has superseded it.
+    fn dequeue(&mut self, queued: QueuedTrigger) -> bool {
+        let reads_tables = if let Some((number, _)) = queued.row {
+            let trigger = &self.table.triggers[number];
+            self.early_triggers -= usize::from(precedes_foreign_keys(trigger));
+            has_transition_tables(trigger)
+        } else {
+            self.statement_entries -= 1;
+            if self.statement_entries > 0 {
+                return false;
+            }
+            let mut triggers = self.triggers(TriggerTiming::After, false, &self.columns);
+            triggers.any(|(_, trigger)| has_transition_tables(trigger))
+        };
+        self.is_closed |= reads_tables;
+        true
+    }
+
     /// Iterates over the triggers with `timing` and level that fire if the columns `assigned` are
     /// updated, and their positions.
     fn triggers(
@@ -441,20 +510,6 @@ impl Group {
         trigger: &BoundTrigger,
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<TransitionTable>> {
-        let (ChangedTable { table, row_type, .. }, mut tables) = (&*self.table, Vec::new());
-        for (name, is_new) in [(&trigger.def.old_table, false), (&trigger.def.new_table, true)] {
-            let Some(name) = name.clone() else { continue };
-            let mut rows = Vec::with_capacity(self.changes.len());
-            for at in 0..self.changes.len() {
-                let change = self.changes.get(at, context)?;
-                let Some(row) = (if is_new { &change.new } else { &change.old }) else { continue };
-                let value = Datum::Record(Record::new(*row_type, visible(table, row)));
-                context.memory.reserve(value.memory_bytes())?;
-                context.sql_runner()?.charge(1)?;
-                rows.push(value);
-            }
-            tables.push(TransitionTable { name, rows: Datum::Array(rows.into()) });
-        }
-        Ok(tables)
+        transition_tables::for_trigger(&trigger.def, &self.table, &self.changes, context)
     }
 }

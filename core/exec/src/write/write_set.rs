@@ -285,27 +285,6 @@ impl<'p> WriteSet<'p> {
         self.rows.get(*bucket, key).is_some_and(|change| change.value.is_some())
     }
 
-    /// Records only the locations of a `change` that an internal statement writes, for
-    /// [`WriteSet::has_removed`] and [`WriteSet::has_written`].
-    pub fn record_locations(
-        &mut self,
-        change: Change<'_>,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<()> {
-        for (row, is_new) in [(change.old, false), (change.new, true)] {
-            let Some(row) = row else { continue };
-            let (bucket, key) = self.rules.locate(row)?;
-            context.memory.reserve_key(&key)?;
-            let entry = self.rows.entry(bucket, &key);
-            if is_new {
-                entry.value = Some(Default::default());
-            } else {
-                entry.removes_stored = true;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the row at `location` with this statement's changes applied.
     pub fn current_row(
         &self,

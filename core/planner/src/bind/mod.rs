@@ -81,6 +81,9 @@ use self::expr::window::PendingWindow;
 use self::query::locking::LockingClause;
 use self::query::prelude::Prelude;
 
+/// The OID in the calls that read a page of a large transition table. No function has it.
+pub const TRANSITION_PAGE: u32 = 1;
+
 /// The first parameter index reserved during binding for the results of uncorrelated subqueries.
 /// The statement's own parameters have lower indexes. The planner later renumbers the reserved ones
 /// to follow them.

@@ -23,8 +23,8 @@ const USES_MAX: u32 = 256;
 /// The number of parameters for which a statement reserves space, so that later ones can reuse it.
 const PARAMS_RESERVED: usize = 8;
 
-/// The names and row types of the transition tables that a statement mentions.
-type TransitionTypes = Vec<(String, CompositeType)>;
+/// The names, row types and parameter types of the transition tables that a statement mentions.
+type TransitionTypes = Vec<(String, CompositeType, SqlType)>;
 
 /// A statement that is ready to run.
 pub struct Bound {
@@ -151,11 +151,7 @@ impl Interpreter<'_> {
 
     /// Returns the transition tables that `text` may mention, and appends their parameters.
     #[inline(always)]
-    fn add_transition_tables(
-        &self,
-        text: &str,
-        params: &mut Vec<Datum>,
-    ) -> Vec<(String, CompositeType)> {
+    fn add_transition_tables(&self, text: &str, params: &mut Vec<Datum>) -> TransitionTypes {
         let Some(row_type) = self.row_type.filter(|_| !self.transition_tables.is_empty()) else {
             return Vec::new();
         };
@@ -163,7 +159,7 @@ impl Interpreter<'_> {
         for table in self.transition_tables {
             if text.contains(&table.name.to_lowercase()) {
                 params.extend([Datum::Null, table.rows.clone()]);
-                tables.push((table.name.clone(), row_type));
+                tables.push((table.name.clone(), row_type, table.rows_type));
             }
         }
         tables
@@ -172,7 +168,7 @@ impl Interpreter<'_> {
     fn plan(
         &mut self,
         sql: &Sql,
-        tables: Vec<(String, CompositeType)>,
+        tables: TransitionTypes,
         rows_needed: Option<u64>,
     ) -> SqlResult<CachedPlan> {
         let type_of = |reference| self.referenced(reference).map(|(ty, _)| ty);
@@ -197,7 +193,7 @@ impl Interpreter<'_> {
         &self,
         prepared: Arc<Prepared>,
         types: Vec<Option<SqlType>>,
-        tables: Vec<(String, CompositeType)>,
+        tables: TransitionTypes,
     ) -> CachedPlan {
         let (user, is_expression) = (self.sql_runner.user(), prepared.is_expression());
         let (row_type, needs_cursor, uses) = (Cell::new(None), Cell::new(None), Cell::new(0));
@@ -222,12 +218,12 @@ impl Interpreter<'_> {
         &mut self,
         text: &str,
         named: &[(String, SqlType)],
-        tables: &[(String, CompositeType)],
+        tables: &[(String, CompositeType, SqlType)],
     ) -> SqlResult<Arc<Prepared>> {
         let (mut names, mut types): (Vec<String>, Vec<SqlType>) = named.iter().cloned().unzip();
-        for (name, row_type) in tables {
+        for (name, row_type, rows_type) in tables {
             names.extend(Variables::table_parameters(name));
-            types.extend([SqlType::Composite(*row_type), SqlType::CompositeArray(*row_type)]);
+            types.extend([SqlType::Composite(*row_type), *rows_type]);
         }
         let variables = Variables {
             scope: "$".into(),

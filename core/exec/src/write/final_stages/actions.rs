@@ -17,7 +17,7 @@ use crate::operator::Row;
 use crate::write::StatementWrites;
 use crate::write::foreign_keys::parents::ForeignKey;
 use crate::write::row_rules::{RowRules, assign};
-use crate::write::table_writer::{TableWriter, WriteMode};
+use crate::write::table_writer::{KeyDependence, TableWriter, WriteMode};
 
 /// The command that applies one foreign key's action to the children of some removed keys.
 pub struct ActionExec<'p> {
@@ -43,10 +43,12 @@ impl<'p> ActionExec<'p> {
         let prepared = writes.prepared;
         let root = constraint.child_root.as_ref().and_then(|root| prepared.routing(root.id));
         let rules = root.map_or(child, |root| RowRules::new(root.table(), &root.layout, &[]));
-        let mut writer = TableWriter::new(rules, &[], WriteMode::default(), writes);
         let deletes = matches!(constraint.on_delete, FkAction::Cascade)
             && removed.values().next().is_some_and(|first| first.new_values.is_none());
         let event = if deletes { TriggerEvent::Delete } else { TriggerEvent::Update };
+        let keys = if deletes { KeyDependence::Independent } else { KeyDependence::Simultaneous };
+        let mut writer =
+            TableWriter::new(rules, &[], WriteMode { keys, ..WriteMode::default() }, writes);
         let columns =
             constraint.columns.iter().map(|at| same_column(child.table, *at, rules.table));
         as_owner(child.table, context, &mut || {
@@ -76,6 +78,7 @@ impl<'p> ActionExec<'p> {
             while let Some(child) = children.pop_front() {
                 context.memory.release(row_bytes(&child));
                 self.change(&child, writes, context)?;
+                self.writer.limit_key_queue(writes, context)?;
                 context.slice.charge_write();
                 if context.slice.check_steps() || context.slice.is_exhausted() {
                     break;
@@ -102,7 +105,8 @@ impl<'p> ActionExec<'p> {
         // PostgreSQL, a trigger that prevents a cascading delete leaves an orphan instead.
         if new.is_some_and(|new| !is_changed || self.key.values_of(&new) == self.key.values_of(old))
         {
-            writes.events.keys.add_unresolved(self.position, encoded.clone(), removed.clone());
+            let (encoded, removed) = (encoded.clone(), removed.clone());
+            writes.events.keys.add_unresolved(self.position, encoded, removed, context)?;
         }
         Ok(())
     }

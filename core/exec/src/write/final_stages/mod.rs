@@ -13,9 +13,6 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
 
 pub use checks::KeyTaskExec;
 
-use super::foreign_keys::KeyQueue;
-use super::table_writer::{KeyDependence, TableWriter, batch_bytes};
-use super::triggers::{QueuedTrigger, is_after_row};
 use super::{StatementWrites, exclusions};
 use crate::memory::row_bytes;
 use crate::operator::Row;
@@ -28,8 +25,6 @@ use actions::ActionExec;
 pub struct FinalStages<'p> {
     /// The foreign key tasks that have begun, the next one last.
     running: Vec<KeyStage<'p>>,
-    /// Whether the main command has more rows to change, so that no `AFTER` trigger may fire yet.
-    is_early: bool,
 }
 
 /// One running foreign key task.
@@ -73,12 +68,11 @@ impl<'p> FinalStages<'p> {
     ) -> Poll<SqlResult<()>> {
         loop {
             if self.running.is_empty() {
-                let cause = writes.events.keys.next_cause();
-                if let Some(cause) = cause.filter(|_| !self.is_early) {
-                    let due = writes.events.triggers.take_before(cause);
-                    fire(&due, writes, context)?;
+                let cause = writes.events.keys.next_cause(context)?;
+                if let Some(cause) = cause {
+                    writes.events.triggers.fire_earlier_commands(cause, context)?;
                 }
-                let tasks = writes.events.keys.next_tasks(plan, context);
+                let tasks = writes.events.keys.next_tasks(plan, context)?;
                 fire_early_triggers(plan, &tasks, cause, writes, context)?;
                 for task in tasks {
                     self.running.push(KeyStage::begin(plan, Arc::new(task), writes, context)?);
@@ -119,71 +113,7 @@ fn fire_early_triggers(
             })
         })
     };
-    let due = writes.events.triggers.take_early(is_cause, cause);
-    fire(&due, writes, context)
-}
-
-/// Fires the `due` triggers while foreign key tasks remain.
-fn fire(
-    due: &[QueuedTrigger],
-    writes: &mut StatementWrites<'_>,
-    context: &ExecContext<'_>,
-) -> SqlResult<()> {
-    let triggers = &mut writes.events.triggers;
-    if due.is_empty() {
-        return Ok(());
-    }
-    // No `AFTER` trigger may see or repair a row that violates an exclusion constraint.
-    exclusions::enforce(triggers, context)?;
-    triggers.fire(due, context)
-}
-
-/// Enforces the foreign keys for the changes of an oversized statement so far, if they take too
-/// much memory and the result cannot depend on its later changes. `writer` belongs to its main
-/// command.
-///
-/// # Errors
-/// As [`FinalStages::advance`].
-pub(super) fn enforce_keys_early<'p>(
-    writer: &TableWriter<'p>,
-    writes: &mut StatementWrites<'p>,
-    context: &ExecContext<'_>,
-) -> SqlResult<()> {
-    let Some(plan) = &writes.prepared.foreign_keys else { return Ok(()) };
-    if writes.key_bytes < batch_bytes(context.memory)
-        && !writer.should_release(writes.key_bytes, context.memory)
-    {
-        return Ok(());
-    }
-    // In a cycle, a row could reference, or be changed through, a later row.
-    let is_target = |at: usize| {
-        let table = &plan.tables[at].table;
-        table.id == writer.rules.table.id
-            || table.partitioning.ancestors.contains(&writer.rules.table.id)
-    };
-    let may_be_in_cycle = plan.keys.iter().any(|key| is_target(key.parent))
-        && plan.keys.iter().any(|key| is_target(key.child));
-    let tables = writes.prepared.procedural.iter().flat_map(|procedural| &procedural.tables);
-    if may_be_in_cycle
-        || writer.mode.keys == KeyDependence::Simultaneous
-        || writes.prepared.has_modifying_cte()
-        || tables.flat_map(|table| &table.triggers).any(is_after_row)
-    {
-        return Ok(());
-    }
-    writes.flush(context)?;
-    writes.events.keys.end_command();
-    // The actions change only other tables, so they get write sets that are freed with them.
-    let own_sets = std::mem::take(&mut writes.sets);
-    let (kept_bytes, mut stages) = (
-        context.memory.used() - writes.key_bytes,
-        FinalStages { is_early: true, ..FinalStages::default() },
-    );
-    context.drive(|context| stages.enforce_foreign_keys(plan, writes, context))?;
-    (writes.sets, writes.events.keys, writes.key_bytes) = (own_sets, KeyQueue::default(), 0);
-    writes.read_after = None;
-    context.memory.shrink_to(kept_bytes);
-    Ok(())
+    writes.events.triggers.fire_early(is_cause, cause, context)
 }
 
 impl<'p> KeyStage<'p> {
@@ -268,7 +198,7 @@ impl<'p> KeyStage<'p> {
         }
         if let Some(action) = &self.action {
             ready!(writes.check_unique_keys(context))?;
-            action.writer.end(writes);
+            action.writer.end(writes, context)?;
         }
         Poll::Ready(Ok(()))
     }

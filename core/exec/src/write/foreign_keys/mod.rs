@@ -14,11 +14,13 @@
 //!
 //! The work is divided into tasks for many rows each, so the number of round trips depends
 //! on the depth of a cascade and not on its width. Where a row trigger could observe this
-//! batching, each row gets its own tasks, unless the rows take each other's keys.
+//! batching, each row gets its own tasks, unless the rows take each other's keys. A procedural
+//! statement [spills](spilled_work) its queue, and then has separate tasks for each batch.
 
 mod modes;
 pub mod parents;
 mod queue;
+mod spilled_work;
 pub mod values;
 
 pub use modes::{ConstraintMode, ConstraintModes, ConstraintName, PendingChildren};

@@ -14,9 +14,12 @@ use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 
 use super::parents::{ForeignKey, are_equal, key_values};
+use super::spilled_work::SpilledWork;
 use super::values::{KeyTypes, Side};
 use crate::ExecContext;
+use crate::memory::row_bytes;
 use crate::remote::prefetch;
+use crate::spill::key_set::KeySet;
 use crate::write::row_rules::{RowLocation, RowRules};
 use crate::write::write_set::Change;
 
@@ -26,6 +29,11 @@ pub struct KeyQueue {
     /// The state of each foreign key in the plan, by position. Empty until the first change.
     keys: Vec<KeyState>,
     removals: VecDeque<Removal>,
+    /// The work that has left memory. It precedes that of the same kind in the other fields.
+    spilled: Option<Box<SpilledWork>>,
+    /// The foreign key and the old and new value of each update with an action. A cycle of cascades
+    /// ends at a repetition.
+    cascaded: KeySet,
     /// The number of finished commands, including the rows that [count as one](KeyQueue::end_row).
     commands: usize,
     /// The value of `commands` when the running command began.
@@ -49,12 +57,12 @@ struct EarlierWork {
 }
 
 /// The parent keys of one foreign key that a finished command has either deleted or updated.
-struct Removal {
-    key: usize,
-    command: usize,
+pub(super) struct Removal {
+    pub key: usize,
+    pub command: usize,
     /// The first key is kept apart, because a map would take ten times its memory.
-    first: (Vec<u8>, RemovedKey),
-    others: RemovedKeys,
+    pub first: (Vec<u8>, RemovedKey),
+    pub others: RemovedKeys,
 }
 
 impl Removal {
@@ -93,8 +101,6 @@ struct KeyState {
     /// The parent keys that the running command has deleted or updated, and that need an action.
     deleted: RemovedKeys,
     updated: RemovedKeys,
-    /// The old and new key of each update with an action. A cycle of cascades ends at a repetition.
-    cascaded: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
     /// The new keys of the running command's updates with an action, if the statement is
     /// procedural.
     taken: BTreeSet<Vec<u8>>,
@@ -104,8 +110,11 @@ struct KeyState {
     /// The removed parent keys whose children must have another parent in the end.
     unresolved: RemovedKeys,
     references: VecDeque<NewReference>,
+    has_spilled_references: bool,
     /// The children in the write set, which no scan finds, by the key that they reference.
     written_children: BTreeMap<Vec<u8>, Vec<RowLocation>>,
+    /// The memory that has been reserved for the key's work since the last spill, in bytes.
+    bytes: usize,
 }
 
 impl KeyQueue {
@@ -125,7 +134,7 @@ impl KeyQueue {
             has_command: self.follows_command,
             has_pending_check: self.has_pending_check,
         };
-        for (key, state) in plan.keys.iter().zip(&mut self.keys) {
+        for (position, (key, state)) in plan.keys.iter().zip(&mut self.keys).enumerate() {
             if key.is_disabled_on(rules.table) {
                 continue;
             }
@@ -133,10 +142,27 @@ impl KeyQueue {
                 state.add_child(key, rules, change, earlier, context)?;
             }
             if let Some(referenced) = key.referenced_in(table) {
-                state.add_parent(key, referenced, change, context)?;
+                let is_first_update = |old: &[u8], new: Option<&[u8]>| {
+                    let mut update = Writer::new();
+                    update.varint(position as u64);
+                    update.bytes(old);
+                    update.option(new, Writer::raw);
+                    self.cascaded.insert(update.into_vec(), context)
+                };
+                state.add_parent(key, referenced, change, is_first_update, context)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the memory in bytes that [`KeyQueue::spill`] would release.
+    pub fn bytes(&self) -> usize {
+        self.keys.iter().map(|state| state.bytes).sum()
+    }
+
+    /// Returns the number that the running command, or its current row, will have when it ends.
+    pub fn running_command(&self) -> usize {
+        self.commands + 1
     }
 
     /// Queues the actions for the parent keys that the finished command has removed. Returns the
@@ -144,14 +170,39 @@ impl KeyQueue {
     pub fn end_command(&mut self) -> usize {
         self.follows_command = true;
         self.end_row();
+        self.merge_overlapping_rows();
+        self.command_start = self.commands;
+        self.commands
+    }
+
+    /// Moves all queued work of a procedural statement out of memory. The actions for the running
+    /// command's later rows will run separately, so no row so far may have taken a key of theirs.
+    ///
+    /// # Errors
+    /// Fails if memory or temporary space is exhausted.
+    pub fn spill(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        assert!(!self.is_moving_row, "the queue is spilled in the middle of a row");
+        basalt_runtime::sometimes!("statement: foreign key work is spilled");
+        self.queue_removals(self.running_command());
+        self.merge_overlapping_rows();
+        let spilled = self.spilled.get_or_insert_default();
+        spilled.push_removals(std::mem::take(&mut self.removals), context)?;
+        for (key, state) in self.keys.iter_mut().enumerate() {
+            state.has_spilled_references |= !state.references.is_empty();
+            spilled.push_references(key, std::mem::take(&mut state.references), context)?;
+            spilled.push_unresolved(key, std::mem::take(&mut state.unresolved), context)?;
+            context.memory.release(std::mem::take(&mut state.bytes));
+        }
+        Ok(())
+    }
+
+    fn merge_overlapping_rows(&mut self) {
         for key in 0..self.keys.len() {
             self.keys[key].taken.clear();
             if std::mem::take(&mut self.keys[key].has_overlapping_keys) {
                 self.merge_rows(key);
             }
         }
-        self.command_start = self.commands;
-        self.commands
     }
 
     /// Replaces the removals of the foreign `key` that the rows of the running command have queued
@@ -176,26 +227,36 @@ impl KeyQueue {
 
     /// Like [`KeyQueue::end_command`], for one row whose actions must run apart from those of the
     /// next.
-    pub fn end_row(&mut self) -> usize {
+    pub fn end_row(&mut self) {
         self.commands += 1;
-        if self.is_moving_row {
-            return self.commands;
+        if !self.is_moving_row {
+            self.queue_removals(self.commands);
         }
+    }
+
+    /// Queues the actions for the parent keys that `command` has removed since the previous call.
+    fn queue_removals(&mut self, command: usize) {
         for (key, state) in self.keys.iter_mut().enumerate() {
             for removed in [&mut state.deleted, &mut state.updated] {
                 let Some(first) = removed.pop_first() else { continue };
                 // An emptied map keeps its node, which the next row can use.
                 let others =
                     if removed.is_empty() { RemovedKeys::new() } else { std::mem::take(removed) };
-                self.removals.push_back(Removal { key, command: self.commands, first, others });
+                self.removals.push_back(Removal { key, command, first, others });
             }
         }
-        self.commands
+    }
+
+    /// Returns the list that starts with the oldest removal, and has all those of its command that
+    /// must be considered together.
+    fn next_removals(&mut self, context: &ExecContext<'_>) -> SqlResult<&mut VecDeque<Removal>> {
+        let spilled = self.spilled.as_mut().map(|work| work.next_removals(context)).transpose()?;
+        Ok(spilled.filter(|removals| !removals.is_empty()).unwrap_or(&mut self.removals))
     }
 
     /// Returns the number of the command that has caused the next action, if one is queued.
-    pub(crate) fn next_cause(&self) -> Option<usize> {
-        self.removals.front().map(|removal| removal.command)
+    pub(crate) fn next_cause(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<usize>> {
+        Ok(self.next_removals(context)?.front().map(|removal| removal.command))
     }
 
     /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search before
@@ -204,22 +265,28 @@ impl KeyQueue {
         &mut self,
         plan: &ForeignKeyPlan,
         context: &ExecContext<'_>,
-    ) -> Vec<KeyTask> {
-        let Some(first) = self.removals.pop_front() else {
-            return Vec::from_iter(self.next_check(context));
+    ) -> SqlResult<Vec<KeyTask>> {
+        let removals = self.next_removals(context)?;
+        let Some(first) = removals.pop_front() else {
+            return self.next_check(context).map(Vec::from_iter);
         };
         let mut leaves = BTreeSet::from([plan.keys[first.key].child]);
-        let count = self.removals.iter().take_while(|other| other.command == first.command).count();
-        let (siblings, others): (Vec<_>, _) = self.removals.drain(..count).partition(|other| {
+        let count = removals.iter().take_while(|other| other.command == first.command).count();
+        let (siblings, others): (Vec<_>, _) = removals.drain(..count).partition(|other| {
             first.is_sibling(other, plan) && leaves.insert(plan.keys[other.key].child)
         });
         for other in others.into_iter().rev() {
-            self.removals.push_front(other);
+            removals.push_front(other);
         }
-        [first].into_iter().chain(siblings).map(|removal| removal.into_task(plan)).collect()
+        Ok([first].into_iter().chain(siblings).map(|removal| removal.into_task(plan)).collect())
     }
 
-    fn next_check(&mut self, context: &ExecContext<'_>) -> Option<KeyTask> {
+    fn next_check(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<KeyTask>> {
+        if let Some(spilled) = &mut self.spilled
+            && let Some(references) = spilled.next_references(context)?
+        {
+            return Ok(Some(KeyTask::FindParents(vec![references])));
+        }
         let mut references = Vec::new();
         for (key, state) in self.keys.iter_mut().enumerate() {
             let count = state.references.len().min(prefetch::window_rows(context));
@@ -228,16 +295,34 @@ impl KeyQueue {
             }
         }
         if !references.is_empty() {
-            return Some(KeyTask::FindParents(references));
+            return Ok(Some(KeyTask::FindParents(references)));
         }
-        let key = self.keys.iter().position(|state| !state.unresolved.is_empty())?;
-        let removed = Arc::new(std::mem::take(&mut self.keys[key].unresolved));
-        Some(KeyTask::FindChildren { key, removed, purpose: ChildUse::NoAction })
+        let spilled =
+            self.spilled.as_mut().map(|work| work.next_unresolved(context)).transpose()?;
+        let unresolved = spilled.flatten().or_else(|| {
+            let key = self.keys.iter().position(|state| !state.unresolved.is_empty())?;
+            Some((key, std::mem::take(&mut self.keys[key].unresolved)))
+        });
+        Ok(unresolved.map(|(key, removed)| KeyTask::FindChildren {
+            key,
+            removed: Arc::new(removed),
+            purpose: ChildUse::NoAction,
+        }))
     }
 
     /// Records that an action of the foreign `key` has left a child of the `removed` key in place.
-    pub(crate) fn add_unresolved(&mut self, key: usize, encoded: Vec<u8>, removed: RemovedKey) {
-        self.keys[key].unresolved.insert(encoded, removed);
+    pub(crate) fn add_unresolved(
+        &mut self,
+        key: usize,
+        encoded: Vec<u8>,
+        removed: RemovedKey,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let (state, bytes) = (&mut self.keys[key], removed_key_bytes(&encoded, &removed));
+        if state.unresolved.insert(encoded, removed).is_some() {
+            return Ok(());
+        }
+        state.reserve(bytes, context)
     }
 
     /// Returns the locations at which the statement has written children of the `encoded` key.
@@ -252,11 +337,11 @@ impl KeyQueue {
             let removed = [&mut state.deleted, &mut state.updated, &mut state.unresolved];
             removed.into_iter().any(|keys| keys.pop_first().is_some())
                 || state.references.pop_front().is_some()
-                || state.cascaded.pop_first().is_some()
                 || state.taken.pop_first().is_some()
                 || state.written_children.pop_first().is_some()
         };
         let has_freed = self.keys.iter_mut().any(free)
+            || self.cascaded.free_one()
             || self
                 .removals
                 .front_mut()
@@ -268,20 +353,24 @@ impl KeyQueue {
 
 impl KeyState {
     fn new(types: KeyTypes) -> KeyState {
-        let (deleted, updated, cascaded, unresolved, references, written_children) =
-            Default::default();
-        let (taken, has_overlapping_keys) = Default::default();
+        let (deleted, updated, unresolved, references, written_children) = Default::default();
+        let (taken, has_overlapping_keys, has_spilled_references) = Default::default();
         KeyState {
             types,
             deleted,
             updated,
-            cascaded,
             taken,
             has_overlapping_keys,
             unresolved,
             references,
+            has_spilled_references,
             written_children,
+            bytes: 0,
         }
+    }
+
+    fn reserve(&mut self, bytes: usize, context: &ExecContext<'_>) -> SqlResult<()> {
+        context.memory.reserve(bytes).map(|()| self.bytes += bytes)
     }
 
     /// Queues the check of a changed child.
@@ -311,7 +400,8 @@ impl KeyState {
             // parent.
             Some(_) => {
                 let values = key_values(new, &key.columns);
-                let may_be_queued = earlier.has_command && !self.references.is_empty();
+                let may_be_queued = earlier.has_command
+                    && (self.has_spilled_references || !self.references.is_empty());
                 key.rechecks_moved_children() && (earlier.has_pending_check || may_be_queued)
                     || key.is_validated
                         && (may_be_queued
@@ -320,17 +410,20 @@ impl KeyState {
         };
         if needs_check {
             let (child, values) = (rules.locate(new)?, key_values(new, &key.columns));
-            context.memory.reserve_row(&values)?;
+            self.reserve(row_bytes(&values), context)?;
             self.references.push_back(NewReference { child, values });
         }
         Ok(())
     }
 
+    /// Queues the work for a changed parent. `is_first_update` records the update of an old key to a
+    /// new one, and returns whether the statement has not made it before.
     fn add_parent(
         &mut self,
         key: &FkConstraint,
         referenced: &[ColumnIndex],
         change: Change<'_>,
+        is_first_update: impl FnOnce(&[u8], Option<&[u8]>) -> SqlResult<bool>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(old) = change.old else { return Ok(()) };
@@ -346,27 +439,36 @@ impl KeyState {
         let Some(encoded) = self.types.encode(Side::Parent, &values, &context.eval)? else {
             return Ok(());
         };
-        context.memory.reserve_row(&values)?;
         let removed = RemovedKey { values, new_values: new.map(|new| key_values(new, referenced)) };
-        let encode = |values: &Vec<Datum>| self.types.encode(Side::Parent, values, &context.eval);
-        let successor = || removed.new_values.as_ref().map_or(Ok(None), encode);
+        self.reserve(removed_key_bytes(&encoded, &removed), context)?;
         let action = key.action_for(&removed);
+        let successor = match &removed.new_values {
+            Some(values) if !matches!(action, FkAction::NoAction) => {
+                self.types.encode(Side::Parent, values, &context.eval)?
+            }
+            _ => None,
+        };
         if context.procedural.is_some() && !matches!(action, FkAction::NoAction) {
             self.has_overlapping_keys |= self.taken.contains(&encoded);
-            if let Some(taken) = successor()? {
-                context.memory.reserve_key(&taken)?;
-                self.taken.insert(taken);
+            if let Some(taken) = &successor {
+                self.reserve(row_bytes(&[]) + taken.len(), context)?;
+                self.taken.insert(taken.clone());
             }
         }
         let keys = match action {
             FkAction::NoAction => &mut self.unresolved,
             _ if new.is_none() => &mut self.deleted,
-            _ if self.cascaded.insert((encoded.clone(), successor()?)) => &mut self.updated,
+            _ if is_first_update(&encoded, successor.as_deref())? => &mut self.updated,
             _ => &mut self.unresolved,
         };
         keys.insert(encoded, removed);
         Ok(())
     }
+}
+
+/// Returns the memory in bytes of an entry of [`RemovedKeys`].
+pub(super) fn removed_key_bytes(encoded: &[u8], removed: &RemovedKey) -> usize {
+    encoded.len() + row_bytes(&removed.values) + removed.new_values.as_deref().map_or(0, row_bytes)
 }
 
 /// Also tells 2.0 from 2.00, because PostgreSQL runs the referential action for such a change.

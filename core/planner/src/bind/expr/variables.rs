@@ -5,12 +5,16 @@ use std::borrow::Cow;
 
 use basalt_ast::{self as ast, Access, Ident, Span, Star};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::Expr;
+use basalt_expr::function::UserBody;
+use basalt_expr::{Expr, user_function};
 use basalt_parser::{VariableConflict, Variables};
+use basalt_plan::Logical;
+use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_types::{Datum, SqlType};
 
+use super::user_call::elements_of;
 use crate::bind::query::BoundQuery;
-use crate::bind::{Binder, ExprBinder};
+use crate::bind::{Binder, ExprBinder, TRANSITION_PAGE};
 
 impl Binder<'_> {
     /// Returns whether the text that is being bound is part of a routine. The text of a view or of
@@ -90,7 +94,27 @@ impl Binder<'_> {
             return Ok(None);
         };
         let (ty, rows) = (self.variable(ty)?.ty(), self.variable(rows)?);
-        self.expand_rows(super::user_call::elements_of(rows, ty), name).map(Some)
+        let plan = match rows.ty() {
+            SqlType::Int8Array => self.paged_rows(rows, ty),
+            _ => elements_of(rows, ty),
+        };
+        self.expand_rows(plan, name).map(Some)
+    }
+
+    /// Returns the plan for the rows, of the type `ty`, of a transition table whose pages have the
+    /// `handles`. Only the routine context can read a page, so that counts as user code.
+    fn paged_rows(&mut self, handles: Expr, ty: SqlType) -> Logical {
+        self.calls_user_code = true;
+        let body = UserBody { row: ty, is_set: true, domain: None };
+        let handle = vec![Expr::column(0, SqlType::Int8)];
+        let array = user_function::call(TRANSITION_PAGE, "transition_page".into(), handle, body);
+        let rows = Logical::ProjectSet(ProjectSet {
+            input: Box::new(elements_of(handles, SqlType::Int8)),
+            sets: vec![SetExpansion { array, ty }],
+            with_ordinality: false,
+            keeps_empty: false,
+        });
+        Logical::Project { input: Box::new(rows), exprs: vec![Expr::column(1, ty)] }
     }
 
     /// Returns a reference to each field of `name.*`, where `name` is a table or a composite value.
