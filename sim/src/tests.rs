@@ -122,6 +122,13 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     }
 }
 
+/// In this shrunk plan, an instance learns to delegate a query that a locking cursor then opens.
+#[test]
+fn cursor_of_a_delegated_query_is_opened_by_its_session() {
+    let plan: Plan = serde_json::from_str(include_str!("plans/delegated_cursor.json")).unwrap();
+    assert_eq!(run(&plan).failure, None);
+}
+
 #[test]
 fn the_logical_stream_has_each_change_in_order() {
     assert_eq!(run(&plan_of(&[ChangeOrder, Sharded, Calm], 0)).failure, None);

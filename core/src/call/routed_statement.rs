@@ -112,6 +112,8 @@ pub(super) fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
     let is_allowed = is_supported
         && prepared.query_id != 0
         && !context.is_remote
+        // An open lazy query stays in its session until the next fetch.
+        && context.routines.lazy_step.borrow().is_none()
         // The statements of a routine stay with its other state.
         && (context.transaction.is_none() || context.statement_time.is_none())
         && !runner::needs_session_instance(prepared)
