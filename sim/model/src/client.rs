@@ -23,6 +23,12 @@ pub enum Request {
         primary: SetId,
         writers: Vec<SetId>,
     },
+    /// Opens the transaction, writes `keys`, and asks for a final vote. The first of the `writers`
+    /// is the primary.
+    WriteAndPrepare {
+        keys: Vec<Key>,
+        writers: Vec<SetId>,
+    },
     Decide,
     End {
         commit: bool,
@@ -54,7 +60,7 @@ pub enum TxnPhase {
 }
 
 /// A transaction's state on one participant, valid only within the leader term `term`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Participant {
     pub term: u32,
     pub has_read: bool,
@@ -83,6 +89,8 @@ pub struct Client {
     pub defers_primary: bool,
     /// Whether the coordinator asks for final votes if all participants have written.
     pub tries_one_round: bool,
+    /// Whether each of several participants gets a single request, with its writes and the prepare.
+    pub prepares_with_writes: bool,
     /// Whether the transaction is a single query that followers serve.
     pub reads_from_followers: bool,
 }

@@ -73,6 +73,8 @@ rules! {
     WaitForLostVotes "a coordinator that has lost a final vote does not abort";
     AskForVotes "a primary whose vote is final asks for the other votes before it aborts";
     RefusalIsFinal "a participant never prepares a transaction for which it reported no vote";
+    FenceRefused "a leader that has reported no vote or an abort rejects the transaction's first request";
+    BindToTerm "a first request that prepares is valid only in a term that its sender knew";
     DurableAnswers "a participant reports its vote only after its log is committed";
     RememberCommit "a participant remembers a commit that the primary may not have logged";
     DrainPrepared "a bucket is frozen only when no prepared transaction writes to it";
@@ -128,7 +130,11 @@ impl Rule {
                 | Rule::RefusalIsFinal
                 | Rule::DurableAnswers
                 | Rule::RememberCommit
-        )
+        ) || self.concerns_first_requests()
+    }
+
+    fn concerns_first_requests(self) -> bool {
+        matches!(self, Rule::FenceRefused | Rule::BindToTerm)
     }
 
     fn concerns_followers(self) -> bool {

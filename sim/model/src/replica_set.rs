@@ -134,6 +134,8 @@ pub struct ReplicaSet {
     pub decided: BTreeSet<TxnId>,
     pub buckets: BTreeMap<Key, BucketState>,
     open: BTreeMap<TxnId, OpenTxn>,
+    /// The transactions for which the current leader has reported no vote or an abort.
+    fenced: BTreeSet<TxnId>,
     pub outbound: BTreeMap<Key, Outbound>,
     /// The log indexes of `Arrive` entries that were ignored because their attempt was superseded.
     stale_arrivals: BTreeSet<usize>,
@@ -165,6 +167,7 @@ impl ReplicaSet {
             decided: BTreeSet::new(),
             buckets: keys.map(|key| (key, BucketState::Owned { epoch: 1, since: 0 })).collect(),
             open: BTreeMap::new(),
+            fenced: BTreeSet::new(),
             outbound: BTreeMap::new(),
             stale_arrivals: BTreeSet::new(),
             attempts: 0,
@@ -291,6 +294,7 @@ impl ReplicaSet {
         self.prepared.clear();
         self.decided.clear();
         self.open.clear();
+        self.fenced.clear();
         self.outbound.clear();
         for entry in log {
             self.append(entry);
@@ -460,6 +464,25 @@ impl ReplicaSet {
         Ok((if waits { length } else { 0 }, is_final))
     }
 
+    /// Opens `txn` with writes to `keys` and [prepares](ReplicaSet::prepare) it. `term` is the term
+    /// that the coordinator knew before it sent any request.
+    pub fn write_and_prepare(
+        &mut self,
+        txn: TxnId,
+        term: u32,
+        keys: &[Key],
+        writers: &[SetId],
+    ) -> RequestResult<(usize, bool)> {
+        // Discarding the state of a transaction cannot stop the request that creates that state.
+        if self.fenced.contains(&txn) && self.rules.is_enabled(Rule::FenceRefused)
+            || term != self.term && self.rules.is_enabled(Rule::BindToTerm)
+        {
+            return Err(Rejection::Abort);
+        }
+        keys.iter().try_for_each(|key| self.buffer_write(txn, None, *key))?;
+        self.prepare(txn, self.term, writers[0], writers)
+    }
+
     /// Returns whether this participant has given a final vote for `txn`, and the log length that
     /// must be committed before responding.
     pub fn report_vote(&mut self, txn: TxnId) -> (bool, usize) {
@@ -467,6 +490,7 @@ impl ReplicaSet {
         let is_final = prepared.is_some_and(|prepared| !prepared.writers.is_empty());
         if prepared.is_none() && self.rules.is_enabled(Rule::RefusalIsFinal) {
             self.open.remove(&txn);
+            self.fenced.insert(txn);
         }
         let length = if self.rules.is_enabled(Rule::DurableAnswers) { self.log.len() } else { 0 };
         (is_final || self.decided.contains(&txn), length)
@@ -499,6 +523,7 @@ impl ReplicaSet {
         }
         if self.prepared.contains_key(&txn) || self.rules.is_enabled(Rule::AbortIsFinal) {
             self.end(txn, false);
+            self.fenced.insert(txn);
         }
         (false, self.log.len())
     }

@@ -282,7 +282,9 @@ impl World {
                 if self.sets[set].is_serving() {
                     let (is_final, length) = self.sets[set].report_vote(txn);
                     self.respond(set, length, Event::Vote { primary, txn, from: set, is_final });
-                    let is_aimed = self.rules.without.is_none_or(|of| of == Rule::DurableAnswers);
+                    let needs_election =
+                        |rule| matches!(rule, Rule::DurableAnswers | Rule::BindToTerm);
+                    let is_aimed = self.rules.without.is_none_or(needs_election);
                     if is_aimed && self.now < HEALED_AT && self.below(3) == 0 {
                         self.schedule(1, Event::Elect(set));
                     }
@@ -387,6 +389,9 @@ impl World {
         let set = &mut self.sets[at];
         let of = term.unwrap_or(set.term);
         let done = |length: usize| (length, Response::Done);
+        let vote = |(length, is_final): (usize, bool)| {
+            if is_final { (length, Response::FinalVote) } else { done(length) }
+        };
         let served = match &request {
             _ if !set.is_serving() => Err(Rejection::Wait),
             Request::Read { range } => {
@@ -398,9 +403,10 @@ impl World {
             Request::Validate => set.validate(txn, of).map(|()| done(0)),
             Request::CommitOnePhase => set.commit_one_phase(txn, of).map(done),
             Request::Prepare { primary, writers } => {
-                set.prepare(txn, of, *primary, writers).map(|(length, is_final)| {
-                    if is_final { (length, Response::FinalVote) } else { done(length) }
-                })
+                set.prepare(txn, of, *primary, writers).map(vote)
+            }
+            Request::WriteAndPrepare { keys, writers } => {
+                set.write_and_prepare(txn, of, keys, writers).map(vote)
             }
             Request::Decide => set.decide(txn).map(done),
             Request::End { commit } => {
@@ -546,6 +552,32 @@ impl World {
         sets.map(|set| (set, Request::BufferWrite { key })).collect()
     }
 
+    /// Returns the keys that `txn` writes on each replica set.
+    fn shares(&self, txn: TxnId) -> BTreeMap<SetId, Vec<Key>> {
+        let mut shares = BTreeMap::<SetId, Vec<Key>>::new();
+        for key in &self.clients[&txn].writes {
+            for (set, _) in self.write_requests(*key) {
+                shares.entry(set).or_default().push(*key);
+            }
+        }
+        shares
+    }
+
+    /// Makes the owners of the keys that `txn` writes its participants in their current terms, and
+    /// returns their only requests.
+    fn write_and_prepare_requests(&mut self, txn: TxnId) -> Vec<(SetId, Request)> {
+        let shares = self.shares(txn);
+        let writers: Vec<SetId> = shares.keys().copied().collect();
+        let client = self.clients.get_mut(&txn).expect("the transaction has begun");
+        for set in &writers {
+            let term = self.sets[*set].term;
+            let participant = Participant { term, has_written: true, ..Participant::default() };
+            client.participants.insert(*set, participant);
+        }
+        let request = |keys| Request::WriteAndPrepare { keys, writers: writers.clone() };
+        shares.into_iter().map(|(set, keys)| (set, request(keys))).collect()
+    }
+
     fn add_client(
         &mut self,
         txn: TxnId,
@@ -565,6 +597,9 @@ impl World {
         // Like the global key, final votes make the races of other rules rarer.
         let tries_one_round =
             self.rules.without.map_or(!txn.is_multiple_of(3), Rule::concerns_final_votes);
+        let prepares_with_writes = tries_one_round
+            && reads.is_empty()
+            && self.rules.without.map_or(txn.is_multiple_of(2), Rule::concerns_first_requests);
         let client = Client {
             operation,
             reads,
@@ -577,6 +612,7 @@ impl World {
             crash_round,
             defers_primary: txn.is_multiple_of(2) && !tries_one_round,
             tries_one_round,
+            prepares_with_writes,
             reads_from_followers: false,
         };
         self.clients.insert(txn, client);
@@ -618,6 +654,9 @@ impl World {
         let (stage, requests) = match client.phase {
             TxnPhase::Reading(done) if done < client.reads.len() => {
                 (TxnPhase::Reading(done + 1), self.read_requests(txn, &client.reads[done]))
+            }
+            TxnPhase::Reading(_) if client.prepares_with_writes && self.shares(txn).len() > 1 => {
+                (TxnPhase::Preparing, self.write_and_prepare_requests(txn))
             }
             TxnPhase::Reading(_) => return self.enter_phase(txn, TxnPhase::Writing(0)),
             TxnPhase::Writing(done) if done < client.writes.len() => {
@@ -710,13 +749,7 @@ impl World {
         {
             return;
         }
-        let unused = Participant {
-            term,
-            has_read: false,
-            has_written: false,
-            needs_validation: false,
-            has_final_vote: false,
-        };
+        let unused = Participant { term, ..Participant::default() };
         let part = client.participants.entry(set).or_insert(unused);
         match response {
             Response::Rejected => return self.finish(txn, Outcome::Fail),
