@@ -30,6 +30,7 @@ mod feed;
 mod format;
 mod format_history;
 mod schema;
+mod shared_entry;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -51,10 +52,11 @@ use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
-use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction};
+use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseRecord};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
+use shared_entry::SharedEntry;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
@@ -122,6 +124,9 @@ pub struct ShardReplica {
     pub last_presumed_abort: LogIndex,
     /// The highest stamp to which this replica has advanced the feed in its current leader term.
     last_tick: Timestamp,
+    /// The index of the last speculated entry that may start the recording of the feed.
+    last_retention: LogIndex,
+    shared_entry: SharedEntry,
     /// The number of changes in the undecided intents of this leader.
     intent_changes: u64,
     /// For the transactions that this leader has prepared, the number of changes besides the writes
@@ -217,6 +222,12 @@ impl UncommittedEntries {
             "entry {index} is speculated out of order"
         );
         self.entries.push_back((index, bytes as u64));
+        self.bytes += bytes as u64;
+    }
+
+    /// Records that the last entry has grown by `bytes`.
+    fn extend_last(&mut self, bytes: usize) {
+        self.entries.back_mut().expect("an unsent entry is uncommitted").1 += bytes as u64;
         self.bytes += bytes as u64;
     }
 
@@ -320,6 +331,8 @@ impl ShardReplica {
             read_index_min: LogIndex(0),
             last_presumed_abort: LogIndex(0),
             last_tick: Timestamp(0),
+            last_retention: LogIndex(0),
+            shared_entry: SharedEntry::default(),
             intent_changes: 0,
             unlisted_changes: BTreeMap::new(),
             index_rows,
@@ -516,8 +529,9 @@ impl ShardReplica {
             let timestamp = self.next_stamp(now, FINAL_VOTE_CHANGES_MAX * writers.len() as u64);
             FinalVote { writers, timestamp }
         });
+        let rows = writes.len();
         let entry = ShardEntry::Prepare { transaction, primary, final_vote, writes, history };
-        let index = self.append(now, entry.encode())?;
+        let index = self.append_step(now, entry.encode(), rows)?;
         self.read_index_min = index;
         let ShardEntry::Prepare { writes, final_vote, .. } = entry else { return Ok(index) };
         self.load.record_writes(&writes);
@@ -581,7 +595,12 @@ impl ShardReplica {
             PreparedOutcome::Commit { stamp, others } => (Some(tick_after(stamp)), stamp, others),
         };
         let entry = ShardEntry::End { commit, transaction, others, stamp };
-        let index = self.append(now, entry.encode())?;
+        let index = match self.ledger.transaction(transaction) {
+            Some(TwoPhaseRecord::Prepared(prepared)) if prepared.intents.is_empty() => {
+                self.append_step(now, entry.encode(), prepared.writes.len())?
+            }
+            _ => self.append(now, entry.encode())?,
+        };
         self.end_transaction(index, &entry);
         Ok(index)
     }
@@ -597,7 +616,7 @@ impl ShardReplica {
             self.store.decide_intents(index, commit);
             self.deferred.ended = Some((index, transaction));
         } else if let Some(timestamp) = commit {
-            self.store.apply(index, timestamp, &prepared.writes);
+            self.store.apply_part(index, timestamp, &prepared.writes);
         }
         prepared.writes.len()
     }

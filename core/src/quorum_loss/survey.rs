@@ -51,15 +51,17 @@ impl State {
         let mut commits = ledger.history.recent();
         let mut prepared: BTreeMap<_, _> =
             ledger.prepared().map(|(id, one)| (id, one.primary)).collect();
-        for entry in unapplied(&shard.group, shard.applied)?.filter(is_command) {
-            match ShardEntry::decode(entry.data) {
-                Ok(ShardEntry::Buckets(change)) => drop(ledger.change_buckets(&change)),
-                Ok(ShardEntry::Schema { version, .. }) => shard_schema = shard_schema.max(version),
-                Ok(
-                    ShardEntry::Prepare { transaction, primary, .. }
-                    | ShardEntry::PrepareIntents { transaction, primary },
-                ) => drop(prepared.insert(transaction, primary)),
-                Ok(ShardEntry::End { commit: Some(_), transaction, .. }) => {
+        let commands = unapplied(&shard.group, shard.applied)?.filter(is_command);
+        let decoded = commands.filter_map(|entry| ShardEntry::decode(entry.data).ok());
+        for entry in decoded.flat_map(ShardEntry::flatten) {
+            match entry {
+                ShardEntry::Buckets(change) => drop(ledger.change_buckets(&change)),
+                ShardEntry::Schema { version, .. } => shard_schema = shard_schema.max(version),
+                ShardEntry::Prepare { transaction, primary, .. }
+                | ShardEntry::PrepareIntents { transaction, primary } => {
+                    prepared.insert(transaction, primary);
+                }
+                ShardEntry::End { commit: Some(_), transaction, .. } => {
                     // A primary's own entry proves nothing until it is committed.
                     if let Some(primary) =
                         prepared.get(&transaction).filter(|at| **at != shard.group.id())
@@ -67,7 +69,7 @@ impl State {
                         commits.entry(*primary).or_default().push(transaction);
                     }
                 }
-                Ok(ShardEntry::End { commit: None, transaction, .. })
+                ShardEntry::End { commit: None, transaction, .. }
                     if prepared.get(&transaction) == Some(&GroupId::RING) =>
                 {
                     prepared.remove(&transaction);

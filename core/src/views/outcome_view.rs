@@ -25,17 +25,19 @@ pub enum TwoPhaseStep {
 }
 
 impl Instance {
-    /// Returns the entry at `index` of the replica set `group`, or `None` if it is not in memory or
-    /// belongs to Raft itself.
-    pub fn shard_entry(&self, group: GroupId, index: LogIndex) -> Option<ShardEntry> {
-        let entry = self.state.borrow().replicas.group(group)?.node().entry(index);
-        ShardEntry::decode(entry.filter(|entry| entry.kind == EntryKind::Normal)?.data).ok()
+    /// Returns the [flattened](ShardEntry::flatten) entry at `index` of the replica set `group`, or
+    /// nothing if it is not in memory or belongs to Raft itself.
+    pub fn shard_entries(&self, group: GroupId, index: LogIndex) -> Vec<ShardEntry> {
+        let entry = self.state.borrow().replicas.group(group).and_then(|of| of.node().entry(index));
+        let command = entry.filter(|entry| entry.kind == EntryKind::Normal);
+        let decoded = command.and_then(|entry| ShardEntry::decode(entry.data).ok());
+        decoded.map_or_else(Vec::new, ShardEntry::flatten)
     }
 
-    /// Returns the step that the entry at `index` of the replica set `group` logs, or `None` if
+    /// Returns the steps that the entry at `index` of the replica set `group` logs. There are none if
     /// that entry is absent or of another kind.
-    pub fn two_phase_step(&self, group: GroupId, index: LogIndex) -> Option<TwoPhaseStep> {
-        match self.shard_entry(group, index)? {
+    pub fn two_phase_steps(&self, group: GroupId, index: LogIndex) -> Vec<TwoPhaseStep> {
+        let step = |entry| match entry {
             ShardEntry::Prepare { transaction, primary, final_vote: Some(vote), .. } => {
                 Some(TwoPhaseStep::Prepare { transaction, primary, writers: vote.writers })
             }
@@ -48,7 +50,8 @@ impl Instance {
             }
             ShardEntry::Forget { transactions } => Some(TwoPhaseStep::Forget { transactions }),
             _ => None,
-        }
+        };
+        self.shard_entries(group, index).into_iter().filter_map(step).collect()
     }
 
     /// Returns the transactions whose commit decision the local replica of the ring holds.

@@ -104,6 +104,7 @@ mod row_locking;
 mod search;
 mod security;
 mod sequences;
+mod shared_entries;
 mod shutdown;
 mod size_limits;
 mod snapshot_files;

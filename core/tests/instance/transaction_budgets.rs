@@ -110,16 +110,12 @@ impl World {
     /// Returns the total cost of `requests`, each of which is sent to node `at` when the previous
     /// one has been answered. None may fail.
     pub(super) fn cost_of(&mut self, at: usize, requests: Vec<Vec<u8>>) -> Cost {
-        let entries = |world: &World| -> u64 {
-            let last = |state: &State| state.replicas.shard.as_ref().unwrap().group.last_index().0;
-            (0..world.nodes.len()).map(|at| world.state(at, last)).sum()
-        };
         for node in &mut self.nodes {
             // Only messages take time then, so the latency counts the sequential ones.
             node.write_time = 0;
         }
         self.rpc_messages = 0;
-        let (entries_before, mut latency) = (entries(self), 0);
+        let (entries_before, mut latency) = (last_indexes(self), 0);
         for request in requests {
             latency += self.exchange(at, A, request);
             assert!(!self.received(at, A, "SERROR"), "{:?}", self.response(at, A));
@@ -128,9 +124,15 @@ impl World {
         Cost {
             messages: f64::from(self.rpc_messages),
             round_trips: latency as f64 / (2 * MS) as f64,
-            entries: (entries(self) - entries_before) as f64,
+            entries: (last_indexes(self) - entries_before) as f64,
         }
     }
+}
+
+/// Returns the sum of the last log indexes of all replicas of replica sets.
+pub(super) fn last_indexes(world: &World) -> u64 {
+    let last = |state: &State| state.replicas.shard.as_ref().unwrap().group.last_index().0;
+    (0..world.nodes.len()).map(|at| world.state(at, last)).sum()
 }
 
 pub(super) fn simple_query(sql: &str) -> Vec<u8> {

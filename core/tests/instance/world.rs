@@ -271,6 +271,27 @@ impl World {
         self.now = end;
     }
 
+    /// Lets `time` pass, and then gives each node one turn with all its inputs that are due, as if it
+    /// had been busy meanwhile.
+    pub fn run_busy(&mut self, time: Duration) {
+        self.now += time.as_nanos() as u64;
+        let mut due = BTreeMap::<usize, Vec<Event<Msg>>>::new();
+        while let Some(&Reverse((_, id))) = self.queue.peek().filter(|next| next.0.0 <= self.now) {
+            self.queue.pop();
+            let (to, generation, input) = self.inputs.remove(&id).unwrap();
+            if self.nodes[to].generation == generation {
+                due.entry(to).or_default().extend(match input {
+                    NodeInput::Event(event) => vec![*event],
+                    NodeInput::Events(events) => events,
+                    NodeInput::Wake => vec![Event::Tick],
+                });
+            }
+        }
+        for (to, events) in due {
+            self.turn(to, 0, NodeInput::Events(events));
+        }
+    }
+
     /// Delivers the next input.
     pub fn step(&mut self) {
         let Reverse((at, id)) = self.queue.pop().expect("an input is pending");

@@ -37,7 +37,7 @@ impl LoggedWrites {
         for view in views.iter().filter(|view| view.is_leader && view.group != GroupId::RING) {
             let read = self.read.insert((view.group, view.term), view.last).unwrap_or(view.last);
             for index in read.0 + 1..=view.last.0 {
-                if let Some(entry) = node.shard_entry(view.group, LogIndex(index)) {
+                for entry in node.shard_entries(view.group, LogIndex(index)) {
                     self.record(view.group, entry);
                 }
             }

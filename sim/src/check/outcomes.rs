@@ -61,8 +61,9 @@ impl OutcomeCheck {
             views.iter().filter(|view| view.group != GroupId::RING && !view.member.is_witness())
         {
             for index in self.advance(view.group, view.commit).0 + 1..=view.commit.0 {
-                let step = node.two_phase_step(view.group, LogIndex(index));
-                step.map_or(Ok(()), |step| self.record_step(view.group, step))?;
+                for step in node.two_phase_steps(view.group, LogIndex(index)) {
+                    self.record_step(view.group, step)?;
+                }
             }
         }
         let mut replies = node.take_commit_replies().into_iter();

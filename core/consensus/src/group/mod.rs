@@ -556,6 +556,11 @@ impl Group {
         self.node.propose(data)
     }
 
+    /// Replaces the data of the [unsent](Node::unsent_last) entry at `index`.
+    pub fn amend(&mut self, index: LogIndex, data: &Bytes) {
+        self.node.amend(index, data);
+    }
+
     pub fn propose_change(&mut self, changes: &[MemberChange]) -> Result<LogIndex, ProposeError> {
         self.check_not_transferring()?;
         self.node.propose_change(changes)

@@ -595,6 +595,29 @@ impl Node {
         Ok(self.last_index())
     }
 
+    /// Returns the data of the entry at `index`, if that is the last one of this leader's log and has
+    /// not been in a [`Ready`] yet. No disk and no other member has seen such an entry.
+    pub fn unsent_last(&self, index: LogIndex) -> Option<&Bytes> {
+        let last = self.raw.raft.raft_log.unstable.entries.last()?;
+        let is_own = self.is_leader() && last.term == self.raw.raft.term;
+        (is_own && last.index == index.0).then_some(&last.data)
+    }
+
+    /// Replaces the data of the entry at `index`. Panics unless that is [`Node::unsent_last`].
+    pub fn amend(&mut self, index: LogIndex, data: &Bytes) {
+        let replaced = self.unsent_last(index).expect("only an unsent entry is amended").len();
+        let raft = &mut self.raw.raft;
+        // raft-rs has already copied the entry into the appends for the next `Ready`.
+        let copies = raft.msgs.iter_mut().filter_map(|message| message.entries.last_mut());
+        let unstable = &mut raft.r.raft_log.unstable;
+        unstable.entries_size = unstable.entries_size + data.len() - replaced;
+        for entry in copies.chain(unstable.entries.last_mut()) {
+            if (entry.index, entry.term) == (index.0, raft.r.term) {
+                entry.data = data.clone();
+            }
+        }
+    }
+
     /// Proposes `changes` as one membership change and returns the index of its log entry. The
     /// change always goes through a joint configuration, which the leader leaves automatically.
     /// Panics if `changes` is empty.

@@ -260,50 +260,60 @@ impl ShardReplica {
 
     /// Applies an entry's effects to the store, the ledger and the clock.
     fn apply_effects(&mut self, entry: &Entry) {
-        let (index, mut bytes) = (entry.index, entry.data.len());
         if entry.data.is_empty() {
             self.abort_orphaned_intents(entry);
             return self.budget.spend(1, 0);
         }
-        let rows = match ShardEntry::decode(entry.data.clone()) {
-            Ok(ShardEntry::Forwarded { timestamp, writes: None, .. }) => {
+        let decoded = ShardEntry::decode(entry.data.clone())
+            .unwrap_or_else(|error| panic!("could not decode log entry {}: {error}", entry.index));
+        let bytes = match &decoded {
+            ShardEntry::Fill { writes, .. } => entry.data.len().max(writes.size()),
+            _ => entry.data.len(),
+        };
+        let rows = self.apply_decoded(entry, decoded);
+        self.store.work().add(WorkKind::Code, bytes);
+        self.budget.spend(rows, bytes);
+    }
+
+    /// Applies `decoded`, which is `entry` or one of its steps, and returns the number of its rows.
+    fn apply_decoded(&mut self, entry: &Entry, decoded: ShardEntry) -> usize {
+        let index = entry.index;
+        match decoded {
+            ShardEntry::Forwarded { timestamp, writes: None, .. } => {
                 self.clock.observe(timestamp);
                 self.store.decide_intents(index, Some(timestamp));
                 self.applied_at = timestamp;
                 1
             }
-            Ok(
-                ShardEntry::Write { timestamp, writes, .. }
-                | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. },
-            ) => {
+            ShardEntry::Write { timestamp, writes, .. }
+            | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. } => {
                 self.clock.observe(timestamp);
                 self.store.apply(index, timestamp, &writes);
                 self.applied_at = timestamp;
                 writes.len()
             }
-            Ok(ShardEntry::Fill { timestamp, writes, .. }) => {
+            ShardEntry::Fill { timestamp, writes, .. } => {
                 self.clock.observe(timestamp);
                 self.store_fill(index, timestamp, &writes);
-                bytes = bytes.max(writes.size());
                 self.applied_at = timestamp;
                 writes.len()
             }
-            Ok(ShardEntry::Intents { writes, .. }) => {
+            ShardEntry::Intents { writes, .. } => {
                 self.intents_term = entry.term;
                 self.store.put_intents(index, &writes);
                 writes.len()
             }
-            Ok(ShardEntry::StagedIntents { writes, .. }) => {
+            ShardEntry::StagedIntents { writes, .. } => {
                 self.intents_term = entry.term;
                 self.store.put_staged_intents(index, &writes);
                 writes.len()
             }
-            Ok(ShardEntry::DeferredWrites { .. }) => {
+            ShardEntry::DeferredWrites { .. } => {
                 self.intents_term = entry.term;
                 self.store.announce_deferred_writes(index);
                 1
             }
-            Ok(ShardEntry::Decision { commit }) => {
+            ShardEntry::Decision { commit } => {
                 if let Some(timestamp) = commit {
                     self.clock.observe(timestamp);
                     self.applied_at = timestamp;
@@ -311,40 +321,44 @@ impl ShardReplica {
                 self.store.decide_intents(index, commit);
                 1
             }
-            Ok(ShardEntry::Prepare { transaction, primary, final_vote, writes, .. }) => {
+            ShardEntry::Prepare { transaction, primary, final_vote, writes, .. } => {
                 let (rows, intents) = (writes.len(), BTreeSet::new());
                 let prepared = PreparedTransaction { primary, writes, intents, final_vote };
                 self.ledger.prepare(index, transaction, prepared);
                 rows
             }
-            Ok(ShardEntry::PrepareIntents { transaction, primary }) => {
+            ShardEntry::PrepareIntents { transaction, primary } => {
                 self.record_prepared_intents(index, transaction, primary);
                 1
             }
-            Ok(end @ ShardEntry::End { commit, .. }) => {
+            end @ ShardEntry::End { commit, .. } => {
                 if let Some(timestamp) = commit {
                     self.clock.observe(timestamp);
                     self.applied_at = timestamp;
                 }
                 self.end_transaction(index, &end)
             }
-            Ok(ShardEntry::Forget { transactions }) => {
+            ShardEntry::Steps(steps) => {
+                steps.into_iter().map(|step| self.apply_decoded(entry, step)).sum()
+            }
+            ShardEntry::Forget { transactions } => {
                 self.ledger.forget(index, &transactions);
                 1
             }
-            Ok(ShardEntry::Feed(FeedChange::Tick(stamp))) => {
+            ShardEntry::Feed(FeedChange::Tick(stamp)) => {
                 self.clock.observe(stamp);
                 1
             }
-            Ok(ShardEntry::Format(format)) => {
+            ShardEntry::Feed(FeedChange::Retain(_)) => {
+                self.last_retention = index;
+                1
+            }
+            ShardEntry::Format(format) => {
                 self.formats.switch(index, format);
                 1
             }
-            Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_)) => 1,
-            Err(error) => panic!("could not decode log entry {index}: {error}"),
-        };
-        self.store.work().add(WorkKind::Code, bytes);
-        self.budget.spend(rows, bytes);
+            ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_) => 1,
+        }
     }
 
     /// Aborts the undecided intents of earlier terms when the no-op entry of a new term is applied.
@@ -380,6 +394,7 @@ impl ShardReplica {
         self.last_presumed_abort = LogIndex(0);
         (self.last_tick, self.intent_changes) = (Timestamp(0), 0);
         self.unlisted_changes.clear();
+        self.shared_entry = Default::default();
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         // An entry up to `keep` is not speculated again. If it gives up the frozen buckets, they
         // must stay frozen until it is applied, because this replica could be reelected before

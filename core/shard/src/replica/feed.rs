@@ -73,6 +73,9 @@ impl ShardReplica {
     /// Fails without any effect if this replica is not the leader.
     pub fn change_feed(&mut self, now: Now, change: FeedChange) -> Result<LogIndex, ProposeError> {
         let index = self.append(now, ShardEntry::Feed(change).encode())?;
+        if let FeedChange::Retain(_) = change {
+            self.last_retention = index;
+        }
         if let FeedChange::Tick(stamp) = change {
             self.clock.observe(stamp);
             self.last_tick = self.last_tick.max(stamp);
@@ -235,6 +238,7 @@ impl ShardReplica {
             Some(ShardEntry::End { commit, transaction, stamp, .. }) => {
                 self.record_end(transaction, commit.map(|_| key(stamp)));
             }
+            Some(ShardEntry::Steps(_)) => panic!("entry {} shares steps of the feed", at.index),
             Some(ShardEntry::Feed(change)) => feed.apply_change(store, change),
             _ => {}
         }

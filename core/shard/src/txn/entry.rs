@@ -4,14 +4,15 @@
 //! format    u8       the first byte of every [frame](basalt_base::format)
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
-//!                    61 deferred writes (format 4) · 210 fill · 211 feed · 212 format, which has no fields ·
-//!                    213 compressed fill (format 4)
+//!                    210 fill · 211 feed · 212 format, which has no fields
+//!                    since format 4: 61 deferred writes · 62 steps · 213 compressed fill
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
+//! steps     until the end of the entry: length u16, a whole `prepare` or `end` entry
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
 //! forwarded timestamp u64, a [`Receipt`], option<writes>, history
@@ -49,6 +50,7 @@ use crate::feed::{FeedChange, WriteHistory};
 const FORWARDED: u8 = 20;
 const STAGED_INTENTS: u8 = 60;
 const DEFERRED_WRITES: u8 = 61;
+const STEPS: u8 = 62;
 const FILL: u8 = 210;
 const FEED: u8 = 211;
 const FORMAT: u8 = 212;
@@ -58,6 +60,8 @@ const COMPRESSED_FILL: u8 = 213;
 pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
 /// The first format in which a [`ShardEntry::Fill`] can be compressed.
 pub const COMPRESSED_FILLS_SINCE: FormatVersion = FormatVersion(4);
+/// The first format with [`ShardEntry::Steps`].
+pub const STEPS_SINCE: FormatVersion = FormatVersion(4);
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
 
@@ -112,6 +116,8 @@ pub enum ShardEntry {
         others: Vec<GroupId>,
         stamp: Timestamp,
     },
+    /// Consecutive `Prepare` and `End` entries, which take effect in this order at one log index.
+    Steps(Vec<ShardEntry>),
     /// Deletes the decision records of transactions that all participants have completed.
     Forget {
         transactions: Vec<TransactionId>,
@@ -191,7 +197,62 @@ fn read_compressed(r: &mut Reader) -> CodecResult<WriteBlock> {
     }
 }
 
+/// Removes and returns the first step of `rest`, which are the fields of a `Steps` entry. Returns
+/// `None` if no whole step is left.
+fn next_step<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, after) = rest.split_first_chunk()?;
+    let (step, after) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
+    *rest = after;
+    Some(step)
+}
+
+/// Returns the encoded steps of the encoded `Steps` entry.
+fn encoded_steps(entry: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = &entry[2..];
+    std::iter::from_fn(move || next_step(&mut rest))
+}
+
+fn push_step(entry: &mut Vec<u8>, step: &[u8]) {
+    entry.extend(u16::try_from(step.len()).expect("a step is small").to_le_bytes());
+    entry.extend_from_slice(step);
+}
+
+fn read_steps(r: &mut Reader) -> CodecResult<Vec<ShardEntry>> {
+    let (fields, mut steps) = (r.raw(r.remaining())?, Vec::new());
+    let mut rest = &fields[..];
+    while !rest.is_empty() {
+        // Check the tag first, so that a malformed entry cannot nest without bound.
+        let Some(step @ [_, 5 | 6, ..]) = next_step(&mut rest) else {
+            return r.invalid("invalid step of two-phase commit");
+        };
+        steps.push(ShardEntry::decode(fields.slice_ref(step))?);
+    }
+    Ok(steps)
+}
+
 impl ShardEntry {
+    /// Returns a `Steps` entry with the steps of the encoded `entry`, followed by the encoded `step`.
+    /// `entry` may itself be a single step. No step may have 64 kB.
+    pub fn append_step(entry: &[u8], step: &[u8]) -> Bytes {
+        let mut joined = Vec::with_capacity(entry.len() + step.len() + 6);
+        if entry[1] == STEPS {
+            joined.extend_from_slice(entry);
+        } else {
+            joined.extend([STEPS_SINCE.0, STEPS]);
+            push_step(&mut joined, entry);
+        }
+        push_step(&mut joined, step);
+        joined.into()
+    }
+
+    /// Returns the steps of a `Steps` entry, and any other entry as it is.
+    pub fn flatten(self) -> Vec<ShardEntry> {
+        match self {
+            ShardEntry::Steps(steps) => steps,
+            entry => vec![entry],
+        }
+    }
+
     /// Encodes a `Write` entry from borrowed writes.
     pub fn encode_write(
         timestamp: Timestamp,
@@ -287,6 +348,7 @@ impl ShardEntry {
         let is_fill = matches!(bytes.get(1), Some(&(FILL | COMPRESSED_FILL)));
         is_commit
             || is_fill
+            || bytes.get(1) == Some(&STEPS) && encoded_steps(bytes).any(Self::adds_rows)
             || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | STAGED_INTENTS)))
     }
 
@@ -295,11 +357,12 @@ impl ShardEntry {
         matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS)))
     }
 
-    /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
+    /// Returns the last commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
             [1 | FORWARDED | FILL | COMPRESSED_FILL, _] => 2,
             [4 | 6, 1] => 3,
+            [STEPS, _] => return encoded_steps(bytes).filter_map(Self::timestamp).last(),
             _ => return None,
         };
         let bytes = bytes.get(at..at + 8)?.try_into().ok()?;
@@ -372,6 +435,13 @@ impl ShardEntry {
                 stamp.write(&mut w);
                 w.into_bytes()
             }
+            ShardEntry::Steps(steps) => {
+                let mut entry = vec![STEPS_SINCE.0, STEPS];
+                for step in steps {
+                    push_step(&mut entry, &step.encode());
+                }
+                entry.into()
+            }
             ShardEntry::Forget { transactions } => {
                 let mut w = write_header(7, 16 * transactions.len() + 8);
                 transactions.write(&mut w);
@@ -433,6 +503,7 @@ impl ShardEntry {
                 let (transaction, others) = Wire::read(&mut r)?;
                 ShardEntry::End { commit, transaction, others, stamp: Wire::read(&mut r)? }
             }
+            STEPS if r.format() >= STEPS_SINCE => ShardEntry::Steps(read_steps(&mut r)?),
             FILL => {
                 let (timestamp, transaction) = Wire::read(&mut r)?;
                 let writes = Wire::read(&mut r)?;

@@ -13,9 +13,18 @@ impl Store {
     /// Applies a log entry's writes at timestamp `ts`. Returns `false` and does nothing if the
     /// entry was already applied. Writes to a dropped table are skipped.
     pub fn apply(&mut self, log_index: LogIndex, ts: Timestamp, writes: &[RowWrite]) -> bool {
-        if !self.advance_applied(log_index) {
-            return false;
+        let is_new = log_index > self.applied;
+        if is_new {
+            self.apply_part(log_index, ts, writes);
         }
+        is_new
+    }
+
+    /// Like [`Store::apply`], for one of several transactions that the entry at `log_index` commits
+    /// with ascending timestamps. No later entry may have been applied.
+    pub fn apply_part(&mut self, log_index: LogIndex, ts: Timestamp, writes: &[RowWrite]) {
+        assert!(log_index >= self.applied, "entry {log_index} is applied after {}", self.applied);
+        self.applied = log_index;
         self.defer_directories(writes);
         self.recent_writes.record(ts, writes, self.tracks_write_history());
         for run in sorted_runs(writes) {
@@ -24,7 +33,6 @@ impl Store {
                 _ => self.put_run(AsOf { ts, log_index }, run),
             }
         }
-        true
     }
 
     /// Applies the log entry at `log_index`, which contains rows migrated from another replica set.
