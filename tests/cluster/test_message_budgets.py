@@ -1,4 +1,4 @@
-"""Tests of the messages per transaction that `tests.bench.cores` counts for 64 clients."""
+"""Tests of the messages and log entries that `tests.bench.cores` counts for 64 clients."""
 
 import contextlib
 
@@ -9,11 +9,17 @@ from tests.harness.paths import server_binary
 
 
 @pytest.mark.needs("pgbench", "taskset", "chrt")
-def test_sharded_function_stays_within_its_budget(monkeypatch):
-    # The count depends on how full the turns are, so they must be those of a saturated machine.
+def test_sharded_transactions_stay_within_their_budgets(monkeypatch):
+    # The counts depend on how full the turns are, so they must be those of a saturated machine.
     monkeypatch.setattr(cores, "shares_core", lambda: True)
-    workload = cores.WORKLOADS["tpcb-function"]
+    exceeded = []
     with contextlib.ExitStack() as stack:
-        server = cores.Basalt(stack, server_binary(), cores.CORES, workload.placement)
-        _, messages, _ = server.measure(workload, 20 * cores.CLIENTS)
-    assert messages <= workload.messages
+        server = cores.Basalt(stack, server_binary(), cores.CORES, "sharded")
+        for workload in cores.WORKLOADS.values():
+            if not (workload.messages or workload.entries):
+                continue
+            _, messages, entries = server.measure(workload, 20 * cores.CLIENTS)
+            print(f"{workload.title}: {messages:.2f} messages, {entries:.2f} log entries")
+            if messages > (workload.messages or messages) or entries > (workload.entries or entries):
+                exceeded.append(workload.title)
+    assert not exceeded

@@ -67,6 +67,7 @@ mod large_statements;
 mod large_transactions;
 mod live_copy;
 mod load_balancing;
+mod load_budgets;
 mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
