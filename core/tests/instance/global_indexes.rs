@@ -62,3 +62,23 @@ fn read_by_a_global_index_conflicts_with_a_phantom() {
         );
     });
 }
+
+/// The entry of a global index is written without a read, so its replica set gets only one request.
+#[test]
+fn primary_that_has_reported_an_abort_does_not_commit_a_late_first_request() {
+    let mut world = replica_sets(3);
+    let keys = super::distributed::one_account_per_set(&world, 3);
+    let schema = "create table post (id int primary key, author int);
+        create index on post (author) with (global)";
+    world.expect(0, A, &[(schema, "CREATE INDEX")]);
+    world.run(Duration::from_secs(2));
+    // The coordinator leads the primary, and so prepares it only after the other writer's vote.
+    world.nodes[1].write_time = 1_800 * MS;
+    world.query(0, A, &format!("insert into post values ({}, {})", keys[1], keys[0]));
+    world.run(Duration::from_millis(100));
+    world.nodes[1].write_time = MS;
+    world.run(Duration::from_secs(8));
+    assert!(world.received(0, A, "INSERT 0 1"), "{:?}", world.response(0, A));
+    world.expect(0, A, &[("select from post", "SELECT 1")]);
+    assert_eq!(audit(&mut world), 1);
+}

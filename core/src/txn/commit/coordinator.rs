@@ -122,7 +122,10 @@ async fn prepare_and_decide(
     // transaction is the writer that prepares last.
     let primary = match is_large {
         true => writers.last().copied(),
-        false => writers.iter().find(|group| **group == own).or(writers.first()).copied(),
+        false => writers
+            .iter()
+            .copied()
+            .min_by_key(|group| (*group != own, unsent.is_first_request(*group))),
     };
     let offer = instance.borrow().one_round_offer(transaction, &writers, unsent, check);
     let mut unvalidated = None;
@@ -275,6 +278,17 @@ async fn prepare_writers(
             other => Err(outcome_to_error(other)),
         }
     };
+    // A primary that reports an abort prevents a later prepare by discarding its state of the
+    // transaction. It must therefore have that state before another writer can ask.
+    if writers.len() > 1
+        && let Some(share) = unsent.take_first_request(primary)
+    {
+        let deadline = instance.borrow().env.leader_wait_deadline();
+        match wait::boxed(|| call_shard(instance, primary, share, deadline)).await {
+            RpcOutcome::Response(ResponseKind::Done) => {}
+            other => return Err(outcome_to_error(other)),
+        }
+    }
     let mut readers = Vec::new();
     let is_concurrent = transaction.prepares_concurrently.get();
     if !is_concurrent && instance.borrow().may_be_large(transaction) {
@@ -453,7 +467,7 @@ impl State {
     ) -> Option<OneRoundOffer> {
         // A leader that has no state of the transaction yet could not refuse it in advance.
         if writers.len() < transaction.participants().len().max(2)
-            || unsent.has_first_request()
+            || writers.iter().any(|group| unsent.is_first_request(*group))
             || self.may_be_large(transaction)
             || transaction.has_deferred_checks()
         {

@@ -44,9 +44,23 @@ impl UnsentWrites {
         }
     }
 
-    /// Returns whether a share is the first request that its replica set gets for the transaction.
-    pub fn has_first_request(&self) -> bool {
-        self.0.borrow().values().any(|(progress, _)| progress.first_answered.is_none())
+    /// Returns whether the share of `group` is the first request that it gets for the transaction.
+    pub fn is_first_request(&self, group: GroupId) -> bool {
+        self.0.borrow().get(&group).is_some_and(|(progress, _)| progress.first_answered.is_none())
+    }
+
+    /// Returns the share of `group` as a request of its own, if that is its first.
+    pub fn take_first_request(&self, group: GroupId) -> Option<ShardRequest> {
+        if !self.is_first_request(group) {
+            return None;
+        }
+        let (transaction, batch) = self.0.borrow_mut().remove(&group)?;
+        Some(ShardRequest::Apply {
+            transaction,
+            batch,
+            on_conflict: OnLockConflict::Refuse,
+            then: None,
+        })
     }
 
     /// Returns the writes in the share of `group`, or `None` if it also locks other rows.
