@@ -24,7 +24,12 @@ pub trait RoutineRunner: SqlRunner {
     fn may_batch(&self) -> bool;
 
     /// Runs some of the first `statements`, each with its parameters, as if one after another.
-    fn execute_batch(&mut self, statements: Vec<(Arc<Prepared>, Vec<Datum>)>) -> BatchOutcome;
+    /// `is_last` promises that if all succeed, the routine returns without an error or further SQL.
+    fn execute_batch(
+        &mut self,
+        statements: Vec<(Arc<Prepared>, Vec<Datum>)>,
+        is_last: bool,
+    ) -> BatchOutcome;
 
     /// Returns SQL text that names the domain of the field `at` of `row`, if that has a domain with
     /// constraints.

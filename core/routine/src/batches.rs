@@ -14,9 +14,14 @@ use crate::routine_context::{RoutineContext, is_fatal};
 
 impl RoutineContext<'_> {
     /// Implements [`RoutineRunner::execute_batch`](basalt_plpgsql::RoutineRunner::execute_batch).
-    pub(crate) fn run_batch(&mut self, calls: Vec<(Arc<Prepared>, Vec<Datum>)>) -> BatchOutcome {
-        let mut statements = Vec::with_capacity(calls.len());
-        if calls.len() > 1 && self.is_ready_for_batch() {
+    pub(crate) fn run_batch(
+        &mut self,
+        calls: Vec<(Arc<Prepared>, Vec<Datum>)>,
+        is_last: bool,
+    ) -> BatchOutcome {
+        let count = calls.len();
+        let mut statements = Vec::with_capacity(count);
+        if count > 1 && self.is_ready_for_batch() {
             for (prepared, params) in calls {
                 if !self.may_join_batch(&prepared) {
                     break;
@@ -27,7 +32,8 @@ impl RoutineContext<'_> {
         if statements.len() < 2 {
             return BatchOutcome::Ran(Vec::new());
         }
-        match self.run_statements(&statements) {
+        let is_last = is_last && statements.len() == count && self.may_commit_early();
+        match self.run_statements(&statements, is_last) {
             Ok(Some(results)) => BatchOutcome::Ran(results),
             Err(error) if is_fatal(&error) => BatchOutcome::Ran(vec![Err(self.doom(error))]),
             Ok(None) | Err(_) => BatchOutcome::Undone,
@@ -43,6 +49,18 @@ impl RoutineContext<'_> {
             && !self.frames.is_in_schema_change
             && !self.inherits_snapshot()
             && self.context.routines.cursors.borrow().rows().next().is_none()
+    }
+
+    /// Returns whether the last statements of the running routine may carry the commit. That also
+    /// validates the definitions of the client's statement, which are otherwise added when it ends.
+    fn may_commit_early(&self) -> bool {
+        self.frames.current.ends_transaction
+            // An exception handler would expect a rollback.
+            && self.frames.savepoints.is_empty()
+            && self.frames.statements.iter().all(|outer| {
+                let reads = &outer.access.relations.definition_reads;
+                self.engine.read_definitions(&self.context, reads).is_ok()
+            })
     }
 
     /// Returns whether `prepared` is a point statement that can be undone without a trace, and passes
@@ -62,6 +80,7 @@ impl RoutineContext<'_> {
     fn run_statements(
         &mut self,
         statements: &[BoundStatement],
+        is_last: bool,
     ) -> SqlResult<Option<Vec<SqlResult<BatchedRows>>>> {
         let transaction = self.transaction()?;
         self.take_snapshots()?;
@@ -69,8 +88,12 @@ impl RoutineContext<'_> {
         if self.frames.settings_before.is_some() {
             self.fix_isolation_level()?;
         }
-        let running = self.engine.run_batch(&self.context, statements, self.interrupt);
+        let running = self.engine.run_batch(&self.context, statements, is_last, self.interrupt);
         let Some(results) = self.block_on(running)? else { return Ok(None) };
+        if transaction.has_committed_early.get() {
+            self.frames.has_committed_early = true;
+            self.context.routines.has_committed.set(true);
+        }
         let mut recorded = Vec::with_capacity(results.len());
         for (BoundStatement { prepared, .. }, mut result) in statements.iter().zip(results) {
             basalt_runtime::sometimes!("routine: a statement runs in a batch");

@@ -83,6 +83,7 @@ pub trait RoutineEngine: StatementEngine {
         &'a self,
         context: &'a SessionContext,
         statements: &'a [BoundStatement],
+        is_last: bool,
         interrupt: &'a Interrupt,
     ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>>;
 

@@ -61,6 +61,11 @@ pub struct Frames {
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
     pub has_committed: bool,
+    /// The OID of the routine whose call is all that an autocommit statement does, until it is called.
+    pub sole_call: Option<u32>,
+    /// Whether a batch has [committed](basalt_session::Transaction::has_committed_early) the statement,
+    /// so that only its result remains to be returned.
+    pub has_committed_early: bool,
     /// Whether a routine has done something that is possible only on the instance of its session.
     pub has_used_session: bool,
     /// The start of the client's statement, in microseconds since 2000-01-01 UTC.
@@ -92,6 +97,8 @@ pub struct Frame {
     pub is_stable: bool,
     /// Whether the routine may end the transaction.
     pub owns_transaction: bool,
+    /// Whether nothing but the commit follows the routine.
+    pub ends_transaction: bool,
 }
 
 /// The snapshot of one attempt of a procedural statement.

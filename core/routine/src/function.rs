@@ -67,6 +67,7 @@ impl RoutineContext<'_> {
             }
             _ => {}
         }
+        let is_sole_call = self.frames.sole_call.take() == Some(function.oid);
         let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
         if let Some(aggregate) = &def.aggregate {
             if body.is_set {
@@ -79,7 +80,10 @@ impl RoutineContext<'_> {
             return Ok(if body.is_set { Datum::Array(Vec::new().into()) } else { Datum::Null });
         }
         let call = FunctionCall { arguments, types: &function.args, result: body.row };
-        let frame = Frame { owns_transaction: false, ..self.frames.current };
+        let ends_transaction = is_sole_call
+            && body.domain.is_none()
+            && def.returns.domains.iter().all(Option::is_none);
+        let frame = Frame { owns_transaction: false, ends_transaction, ..self.frames.current };
         match self
             .enter(def, frame, |routine_context| program.call_function(routine_context, &call))?
         {
@@ -128,8 +132,9 @@ impl RoutineContext<'_> {
         let (program, types) = (self.program(def, 0)?, def.types());
         let call = FunctionCall { arguments, types: &types, result: SqlType::Void };
         let outer = self.frames.current;
-        let frame =
-            Frame { owns_transaction: outer.owns_transaction && !has_clauses(def), ..outer };
+        let owns_transaction = outer.owns_transaction && !has_clauses(def);
+        let ends_transaction = self.frames.sole_call.take() == Some(def.oid);
+        let frame = Frame { owns_transaction, ends_transaction, ..outer };
         self.enter(def, frame, |routine_context| program.call_procedure(routine_context, &call))
     }
 
@@ -237,7 +242,9 @@ impl RoutineContext<'_> {
         }
         self.charge()?;
         let is_stable = def.volatility != FunctionVolatility::Volatile;
-        self.frames.current = Frame { calls: outer.calls + 1, is_stable, ..frame };
+        let ends_transaction = frame.ends_transaction && outer.calls == 0;
+        self.frames.current =
+            Frame { calls: outer.calls + 1, is_stable, ends_transaction, ..frame };
         let result = self.with_clauses(def, |routine_context| {
             routine_context.with_free_stack(|routine_context| body(routine_context))
         });

@@ -186,6 +186,9 @@ impl RoutineContext<'_> {
     /// Adds the definitions of the procedural statement `prepared` to the transaction, after its
     /// internal statements have read their rows.
     pub(crate) fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
+        if self.frames.has_committed_early {
+            return Ok(());
+        }
         if let Some(wait) = self.engine.catalog_wait(self.interrupt) {
             self.block_on(wait)?;
         }

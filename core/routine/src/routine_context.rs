@@ -584,6 +584,7 @@ impl RoutineContext<'_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
+        assert!(!self.frames.has_committed_early, "a statement follows the commit");
         if self.frames.is_in_schema_change && !only_reads(prepared) {
             // No handler may catch this error, because it would store a value that PostgreSQL does not.
             let error = SqlError::unsupported(
@@ -774,6 +775,10 @@ impl SqlRunner for RoutineContext<'_> {
     }
 
     fn charge(&mut self) -> SqlResult<()> {
+        // An interrupt comes too late after the commit.
+        if self.frames.has_committed_early {
+            return Ok(());
+        }
         self.steps += 1;
         let must_check = self.steps.is_multiple_of(STEPS_PER_CHECK);
         // A short transaction finishes its turn, because it may hold row locks.

@@ -67,8 +67,12 @@ impl RoutineRunner for RoutineContext<'_> {
         !self.context.is_remote && !self.engine.leads_database(self.context.database)
     }
 
-    fn execute_batch(&mut self, statements: Vec<(Arc<Prepared>, Vec<Datum>)>) -> BatchOutcome {
-        self.run_batch(statements)
+    fn execute_batch(
+        &mut self,
+        statements: Vec<(Arc<Prepared>, Vec<Datum>)>,
+        is_last: bool,
+    ) -> BatchOutcome {
+        self.run_batch(statements, is_last)
     }
 
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String> {

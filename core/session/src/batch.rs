@@ -9,7 +9,8 @@
 //!        runs 1 to 3         reply only        reply only
 //! ```
 //! All messages are still processed and answered in order. They belong to one transaction, so an
-//! error in any of them also undoes the work that was done ahead of time.
+//! error in any of them also undoes the work that was done ahead of time. A batch that is a whole
+//! implicit transaction may have committed by then, so such an error becomes `08007`.
 //!
 //! The engine [forwards](Engine::execute_batch) the executions together. Those of a plain `INSERT`
 //! are merged into one statement instead, because even one row can need several replica sets for
@@ -33,6 +34,7 @@ use crate::extended_query::{check_counts, fill_parameters};
 use crate::message_loop::{Session, execution};
 use crate::portal::Portal;
 use crate::result_rows::ResultFormats;
+use crate::transaction_block::TransactionBlock;
 use crate::{query_text, runner};
 
 /// The maximum number of executions in a batch, and of the bytes of their messages.
@@ -101,7 +103,7 @@ impl<E: Engine> Session<E> {
         }
         let params = self.portals.get_mut(name)?.params.clone();
         let mut batch = vec![BoundStatement { prepared: prepared.clone(), params }];
-        self.peek_executions(&mut batch);
+        let reaches_sync = self.peek_executions(&mut batch);
         let examined = batch.len();
         self.retain_runnable(&mut batch).await;
         let is_same = |next: &&BoundStatement| Arc::ptr_eq(&next.prepared, &batch[0].prepared);
@@ -111,8 +113,14 @@ impl<E: Engine> Session<E> {
             state = self.merge_inserts(batch).await?;
         } else if batch.len() > 1 {
             let timeout = self.settings.borrow().timeouts().statement;
+            let is_last = reaches_sync
+                && batch.len() == examined
+                && name.is_empty()
+                && self.block.as_ref().is_some_and(TransactionBlock::is_new_and_implicit);
             let (client, engine) = (&mut self.client, &*self.engine);
-            match execution::run_batch(client, engine, &self.context, &batch, timeout).await {
+            match execution::run_batch(client, engine, &self.context, &batch, is_last, timeout)
+                .await
+            {
                 Ok(results) => state.results = results.into(),
                 Err(error) if error == InterruptReason::TimedOut.error() => {}
                 Err(error) => return Err(error),
@@ -205,8 +213,9 @@ impl<E: Engine> Session<E> {
         Err(error)
     }
 
-    /// Appends the executions that come next in the input to `batch`. Waits for no further input.
-    fn peek_executions(&mut self, batch: &mut Vec<BoundStatement>) {
+    /// Appends the executions that come next in the input to `batch`, and returns whether `Sync`
+    /// follows them. Waits for no further input.
+    fn peek_executions(&mut self, batch: &mut Vec<BoundStatement>) -> bool {
         while self.client.connection.buffered_bytes() < BATCH_BYTES_MAX
             && let Some(bytes) = self.client.shared.take_input()
         {
@@ -242,12 +251,14 @@ impl<E: Engine> Session<E> {
                     }
                     _ => false,
                 },
+                Ok(Message::Sync) => return bound.is_none(),
                 _ => false,
             };
             if !continues {
                 break;
             }
         }
+        false
     }
 
     fn named(&self, name: &str) -> Option<Arc<Prepared>> {

@@ -330,17 +330,20 @@ pub trait Engine: StatementEngine + Authenticator {
 
     /// Runs some of the first `statements` as consecutive statements of the transaction of
     /// `context`, if that saves round trips. Returns their results, of which only the last can be
-    /// an error. The caller must run the others.
+    /// an error. The caller must run the others. With `is_last`, only the commit follows
+    /// `statements`, and they may be [committed](Transaction::has_committed_early) at once.
     ///
     /// # Errors
-    /// `40001`, or the error of `interrupt`. None of the statements has had an effect then.
+    /// `40001`, or the error of `interrupt`. None of the statements has had an effect then. With
+    /// `is_last`, also `08007`.
     fn execute_batch(
         &self,
         context: &SessionContext,
         statements: &[BoundStatement],
+        is_last: bool,
         interrupt: &Interrupt,
     ) -> impl Future<Output = SqlResult<Vec<SqlResult<BatchResult>>>> {
-        let _ = (context, statements, interrupt);
+        let _ = (context, statements, is_last, interrupt);
         async { Ok(Vec::new()) }
     }
 

@@ -181,13 +181,14 @@ pub(super) async fn run_batch<E: Engine>(
     engine: &E,
     context: &SessionContext,
     batch: &[BoundStatement],
+    is_last: bool,
     timeout: Option<Duration>,
 ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
     enter_statement(context, &batch[0].prepared);
     client.submit_output();
     let mut results = Vec::new();
     let running = async {
-        let done = engine.execute_batch(context, batch, &client.shared.interrupt).await;
+        let done = engine.execute_batch(context, batch, is_last, &client.shared.interrupt).await;
         let result = done.map(|done| results = done).map(|()| CommandCompletion::default());
         Outcome { result, barrier: None }
     };

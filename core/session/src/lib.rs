@@ -126,7 +126,7 @@ pub use listen_notify::{Channels, Notification};
 pub use login::{
     Admission, Authenticator, Credentials, DatabaseRequest, LoginMethod, Role, SessionDatabase,
 };
-pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
+pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown, result_not_sent};
 pub use plan_memory::{PlanMemory, StatementMemory, count_tokens};
 pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};

@@ -318,8 +318,7 @@ impl<E: Engine> Session<E> {
                 | Message::Terminate => Ok(()),
             };
             if let Err(error) = done {
-                self.abort_block();
-                self.client.error(&error);
+                self.fail_block(&error);
                 return self.client.connection.skip_to_sync();
             }
             let Some(next) = self.client.next_fixed_message() else { return };
@@ -331,12 +330,22 @@ impl<E: Engine> Session<E> {
     /// transaction block. A `Query`, `FunctionCall` or `Sync` is followed by `ReadyForQuery`. After
     /// any other message, input is skipped until the next `Sync`.
     async fn reject_message(&mut self, tag: u8, error: &SqlError) {
-        self.abort_block();
-        self.client.error(error);
+        self.fail_block(error);
         match tag {
             b'Q' | b'F' => self.ready(),
             b'S' => self.sync().await,
             _ => self.client.connection.skip_to_sync(),
+        }
+    }
+
+    /// Aborts the transaction block, and reports `error`.
+    fn fail_block(&mut self, error: &SqlError) {
+        let transaction = self.context.transaction.as_ref();
+        let is_committed = transaction.is_some_and(|own| own.has_committed_early.get());
+        self.abort_block();
+        match is_committed {
+            true => self.client.error(&crate::result_not_sent(error)),
+            false => self.client.error(error),
         }
     }
 

@@ -156,6 +156,9 @@ pub struct Transaction {
     /// Whether all writers prepare at the same time, even if the transaction is large. Each must then
     /// finish before the others give it up as in doubt, which also ends a deadlock over its tables.
     pub prepares_concurrently: Cell<bool>,
+    /// Whether a batch has committed all work of this transaction, under another ID. No statement may
+    /// follow, and a later error must not be reported as a rollback.
+    pub has_committed_early: Cell<bool>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
     /// acquisition of a session-level advisory lock.
@@ -264,6 +267,7 @@ impl Transaction {
             definitions: RefCell::default(),
             followers: RefCell::default(),
             prepares_concurrently: Cell::new(false),
+            has_committed_early: Cell::new(false),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),
@@ -512,6 +516,15 @@ impl Transaction {
     /// Returns whether the transaction has started to change the catalog.
     pub fn has_draft(&self) -> bool {
         self.draft.borrow().is_some()
+    }
+
+    /// Returns whether the transaction has not even attempted a statement.
+    pub fn is_unused(&self) -> bool {
+        self.attempt.get() == 0
+            && self.completed_statements.get() == 0
+            && self.participants.borrow().is_empty()
+            && self.assigned_id.get().is_none()
+            && !self.has_draft()
     }
 
     /// Returns whether the transaction may have written on any participant.

@@ -41,6 +41,8 @@ use crate::transaction::Transaction;
 pub(super) struct TransactionBlock {
     transaction: Rc<Transaction>,
     pub(super) state: BlockState,
+    /// Whether the running statement has started the block.
+    is_new: bool,
     savepoints: Vec<Savepoint>,
     /// The values assigned with `SET` before the block began, which a rollback restores.
     settings: SettingOverrides,
@@ -50,6 +52,13 @@ pub(super) struct TransactionBlock {
     pub(super) channel_action_bytes: usize,
     /// The memory accounting for savepoints and channel actions.
     pub(super) memory: Memory,
+}
+
+impl TransactionBlock {
+    /// Returns whether the running statement has started the block without `BEGIN`.
+    pub(super) fn is_new_and_implicit(&self) -> bool {
+        self.is_new && self.state == BlockState::Implicit
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,6 +143,7 @@ impl<E: Engine> Session<E> {
         self.block = Some(TransactionBlock {
             transaction,
             state,
+            is_new: true,
             savepoints: Vec::new(),
             settings,
             channel_actions: Vec::new(),
@@ -327,11 +337,14 @@ impl<E: Engine> Session<E> {
         prepared: &Prepared,
         is_last: bool,
     ) -> SqlResult<()> {
-        if self.block.is_none() {
+        if let Some(block) = &mut self.block {
+            block.is_new = false;
+            if self.producer.is_some() {
+                Box::pin(self.settle_producer(prepared)).await?;
+            }
+        } else {
             // The previous transaction in the same query string may still fail to commit.
             self.wait_for_barriers().await?;
-        } else if self.producer.is_some() {
-            Box::pin(self.settle_producer(prepared)).await?;
         }
         if standalone_command(&prepared.plan).is_some() {
             return self.commit_implicit_keeping_portals().await;

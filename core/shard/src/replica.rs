@@ -50,7 +50,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
-use crate::feed::{FeedLog, ReplacedRowReads, WriteHistory};
+use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseRecord};
 use crate::txn::receipts::{Receipt, Receipts};
@@ -510,19 +510,26 @@ impl ShardReplica {
     /// Proposes the prepare record of a distributed transaction and returns its log index. The
     /// transaction's `writes` stay invisible until the primary participant, `primary`, decides the
     /// outcome. If all `writers` are given, the vote is [final](FinalVote), unless the feed needs
-    /// more room for the changes than such a vote can leave.
+    /// more room for the changes than such a vote can leave. A `receipt` is logged with it.
     ///
     /// # Errors
-    /// Fails without any effect if this replica is not the leader.
+    /// Fails without any effect if this replica is not the leader, or if the receipt is of another
+    /// term or may be fenced.
     pub fn prepare(
         &mut self,
         now: Now,
         transaction: TransactionId,
         primary: GroupId,
         writers: Option<Vec<GroupId>>,
-        writes: Vec<RowWrite>,
-        history: WriteHistory,
+        LoggedWrites { writes, history }: LoggedWrites,
+        receipt: Option<Receipt>,
     ) -> Result<LogIndex, ProposeError> {
+        let write = receipt.as_ref().map(|receipt| receipt.id);
+        if write
+            .is_some_and(|id| self.leader_term != Some(id.term) || self.receipts.may_be_fenced(id))
+        {
+            return Err(ProposeError::NotLeader);
+        }
         let changes = history.changes_with(&writes);
         let may_be_final = changes <= FINAL_VOTE_CHANGES_MAX || !self.feed.is_recording();
         let final_vote = writers.filter(|_| may_be_final).map(|writers| {
@@ -530,8 +537,13 @@ impl ShardReplica {
             FinalVote { writers, timestamp }
         });
         let rows = writes.len();
-        let entry = ShardEntry::Prepare { transaction, primary, final_vote, writes, history };
-        let index = self.append_step(now, entry.encode(), rows)?;
+        let entry =
+            ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history };
+        let index = match write {
+            // An entry has room for only one receipt.
+            Some(_) => self.append(now, entry.encode())?,
+            None => self.append_step(now, entry.encode(), rows)?,
+        };
         self.read_index_min = index;
         let ShardEntry::Prepare { writes, final_vote, .. } = entry else { return Ok(index) };
         self.load.record_writes(&writes);

@@ -19,6 +19,7 @@ use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_exec::{RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
+use basalt_expr::function::Body;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
 use basalt_plugin_runtime::{self as plugin, remote_call};
 use basalt_routine::RoutineContext;
@@ -26,6 +27,7 @@ use basalt_routine::must_be_serializable;
 use basalt_runtime::futures::Task;
 use basalt_session::{
     BarrierState, Call, CommandCompletion, CommitBarrier, Notice, Outcome, StatementEngine, Tag,
+    result_not_sent,
 };
 use basalt_shard::transactions::transaction_lost;
 use basalt_subscriber::subscription_statement;
@@ -38,7 +40,7 @@ use self::routed_statement::as_notice;
 use self::work::{Work, run_as_statement};
 use crate::ddl::concurrent_index;
 use crate::engine::{InstanceEngine, plugins, subscriptions};
-use crate::errors::{failed, not_retried, outcome_unknown};
+use crate::errors::{failed, not_retried};
 use crate::fiber::FiberConfig;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
@@ -168,8 +170,10 @@ async fn run_procedural(
         return Ok(Called { output, notices, barrier: None });
     }
     let before = routed::completed_statements(call);
+    let sole_call = sole_function_call(call);
     let mut statement = |routine_context: &mut RoutineContext<'_>| {
         rows.restart();
+        routine_context.frames.sole_call = sole_call;
         let tag = routine_context.run_procedural(
             call.prepared,
             call.params,
@@ -183,6 +187,21 @@ async fn run_procedural(
     let called = run_in_routine_context(instance, call, &mut statement).await;
     call.context.routines.copy.replace(copy);
     called
+}
+
+/// Returns the OID of the function if `call` is an autocommit statement of the form `SELECT f(…)`, in
+/// which nothing can fail after the function has returned.
+fn sole_function_call(Call { prepared, context, .. }: &Call<'_>) -> Option<u32> {
+    let Expr::Call { function, args } = prepared.sole_expression()? else { return None };
+    let is_sole = context.transaction.is_none()
+        && matches!(function.body, Body::User(_))
+        && !args.iter().any(Expr::calls_user_code)
+        && prepared
+            .procedural
+            .as_ref()
+            .is_some_and(|plan| plan.parts.is_empty() && plan.tables.is_empty())
+        && !context.settings.borrow().client_encoding().converts();
+    is_sole.then_some(function.oid)
 }
 
 /// Runs a schema change or grant that fires event triggers.
@@ -235,11 +254,6 @@ fn run_between_event_triggers(
         error = error.with_hint("The command itself has committed before this event trigger.");
     }
     Err(error)
-}
-
-/// Returns the `08007` error for a statement that has committed, but whose rows `error` withholds.
-fn result_not_sent(error: &SqlError) -> SqlError {
-    outcome_unknown().with_detail(format!("The result cannot be sent: {}.", error.message))
 }
 
 /// Runs `work` as the statement `call`. After an error, leaves its notices with the session.
@@ -338,8 +352,10 @@ async fn run(
         return Ok(Called { output: done.outputs, notices, barrier: None });
     }
     let before = routed::completed_statements(call);
+    let is_sole_call = is_autocommit && plan.procedure.body == FunctionBody::Plpgsql;
     run_in_routine_context(instance, call, &mut |routine_context| {
         routine_context.frames.current.owns_transaction = is_autocommit;
+        routine_context.frames.sole_call = is_sole_call.then_some(plan.procedure.oid);
         body::run(instance, routine_context, plan, &arguments)
             .inspect(|_| routed::review(instance, routine_context, call, &arguments, 1, before))
     })
@@ -430,6 +446,9 @@ fn run_transaction<T>(
             .map_err(|error| routine_context.abort(error));
         routine_context.end_for_session(done.is_ok());
         let Err(error) = done else { return done };
+        if routine_context.frames.has_committed_early {
+            return Err(result_not_sent(&error));
+        }
         if routine_context.frames.has_committed {
             // The session must not repeat the statement either.
             if error.retry_reason.is_none() {

@@ -46,9 +46,6 @@ use crate::txn::commit::definitions::validate_definitions;
 use crate::txn::commit::{self, forwarded_write, outcomes};
 use crate::wait::{self, unless_interrupted};
 
-/// The maximum size of a result that is logged, in bytes.
-const LOGGED_BYTES_MAX: usize = 4 << 10;
-
 /// The maximum number of rows that a statement returns if it is worth delegating.
 const RESULT_ROWS_MAX: u64 = 100;
 /// The size of the longest string that can be a predictor, in bytes.
@@ -361,7 +358,7 @@ fn attempt(
     if !has_written {
         return routine_context.commit_durably().map(|()| ResponseKind::Payload(result));
     }
-    let logged = match result.len() <= LOGGED_BYTES_MAX {
+    let logged = match result.len() <= forwarded_write::LOGGED_BYTES_MAX {
         true => ResponseKind::Payload(result.clone()),
         false => ResponseKind::Failed(
             outcome_unknown().with_detail("The statement committed, but its result was lost."),

@@ -110,8 +110,8 @@ pub async fn handle_request(
             Ok(None)
         }
         ShardRequest::Prepare { transaction, primary, offer } => {
-            return boxed(|| prepare(instance, transaction, primary, offer.as_ref(), interrupt))
-                .await;
+            let offer = offer.as_ref();
+            return boxed(|| prepare(instance, transaction, primary, offer, None, interrupt)).await;
         }
         ShardRequest::QueryVote { transaction } => {
             return boxed(|| one_round::report_vote(instance, transaction)).await;

@@ -11,14 +11,17 @@
 //! The second kind is *speculative*. Its executions commute, because each uses the rows of only one
 //! replica set. They never wait, because they take their locks in another order than the client
 //! chose. Their reads are validated together, unless all are within the transaction's
-//! [horizon](basalt_session::horizon), and are discarded if the batch is undone.
+//! [horizon](basalt_session::horizon), and are discarded if the batch is undone. One that is a
+//! whole transaction also [carries its commit](super::batch_commit).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, format, wire_struct};
+use basalt_base::{
+    GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionProgress, format, wire_struct,
+};
 use basalt_exec::{BoundedRows, CommandTag, NullSink, RowSink};
 use basalt_runtime::PeerAddr;
 use basalt_session::batch::{BATCH_EXECUTIONS_MAX, BATCH_RESULT_BYTES_MAX};
@@ -29,13 +32,15 @@ use basalt_session::{
     SessionSequences, Transaction,
 };
 use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::receipts::WriteId;
 use basalt_types::Datum;
 
+use super::batch_commit;
 use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::steps::{as_notices, statement_of};
 use crate::message::{
-    BatchExecution, ExecutionMode, ForwardedBatch, ForwardedRequest, ForwardedStatement,
-    Parameters, RequestKind, ResponseKind,
+    BatchExecution, BatchPrepare, ExecutionMode, ForwardedBatch, ForwardedRequest,
+    ForwardedStatement, Parameters, RequestKind, ResponseKind,
 };
 use crate::query::forward::forwarded_session::{ResolvedStatement, charge_statement, resolve_all};
 use crate::query::forward::guest_statement::try_execute;
@@ -61,15 +66,15 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// A leader's response to its share of a batch.
 #[derive(Default)]
-struct BatchResponse {
+pub(super) struct BatchResponse {
     /// The results of the first executions.
-    results: Vec<ExecutionResult>,
+    pub results: Vec<ExecutionResult>,
     /// The final error of the next execution, or `None` if there is none or it must run on its own.
     error: Option<SqlError>,
     sequences: SessionSequences,
 }
 
-struct ExecutionResult {
+pub(super) struct ExecutionResult {
     /// The [command tag](CommandTag::to_wire).
     tag: (u8, u64),
     rows: Vec<Vec<Datum>>,
@@ -89,19 +94,32 @@ wire_struct!(ExecutionResult {
 
 /// The part of a batch for one replica set, while it is being collected.
 #[derive(Default)]
-struct Share {
+pub(super) struct Share {
     statements: Vec<ForwardedStatement>,
     executions: Vec<BatchExecution>,
 }
 
+impl Share {
+    /// Returns the request for this share of `group`, which is one of `count`.
+    pub fn into_request(
+        self,
+        group: GroupId,
+        count: usize,
+        prepare: Option<Box<BatchPrepare>>,
+    ) -> ForwardedRequest {
+        let batch = ForwardedBatch { executions: self.executions, shares: count as u32, prepare };
+        ForwardedRequest::batch(group, self.statements, batch)
+    }
+}
+
 /// A batch on the instance of its session.
-struct Batch<'a> {
-    instance: &'a InstanceHandle,
-    context: &'a SessionContext,
-    transaction: &'a Transaction,
-    interrupt: &'a Interrupt,
+pub(super) struct Batch<'a> {
+    pub instance: &'a InstanceHandle,
+    pub context: &'a SessionContext,
+    pub transaction: &'a Transaction,
+    pub interrupt: &'a Interrupt,
     /// The executions in order, each with its replica set.
-    calls: Vec<(GroupId, Call<'a>)>,
+    pub calls: Vec<(GroupId, Call<'a>)>,
     is_speculative: bool,
 }
 
@@ -110,6 +128,7 @@ pub async fn execute(
     instance: &InstanceHandle,
     context: &SessionContext,
     statements: &[BoundStatement],
+    is_last: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
     let Some(transaction) = context.transaction.as_deref() else { return Ok(Some(Vec::new())) };
@@ -118,6 +137,12 @@ pub async fn execute(
     let shares = batch.divide(statements).await;
     if batch.calls.len() < 2 || shares.keys().all(|group| instance.borrow().serves_group(*group)) {
         return Ok(Some(Vec::new()));
+    }
+    if is_last
+        && batch.calls.len() == statements.len()
+        && let Some(offer) = batch_commit::offer(&batch)
+    {
+        return wait::boxed(|| batch_commit::commit(&batch, shares, offer)).await;
     }
     commit::wait_for_rollback(instance, transaction.id()).await;
     // One statement that writes ends the use of the snapshot for all of them.
@@ -234,17 +259,13 @@ impl<'a> Batch<'a> {
     /// result first, or `None` if there is none, or if a speculative share is incomplete.
     async fn send(&self, group: GroupId, mut share: Share, count: usize) -> Option<BatchResponse> {
         let Batch { instance, transaction, interrupt, is_speculative, .. } = *self;
-        let mut progress = transaction.progress(group);
-        progress.has_other_participants |= is_speculative;
-        share.statements[0].transaction = Some(progress);
-        share.statements[0].sequences = Some(self.context.sequences.borrow().clone());
+        self.add_state(&mut share, transaction.progress(group));
         let executions = share.executions.len();
-        let batch = ForwardedBatch { executions: share.executions, shares: count as u32 };
-        let request = ForwardedRequest::batch(group, share.statements, batch);
+        let request = share.into_request(group, count, None);
         transaction.record_request(group);
         definitions::begin_definition_reads(&instance.borrow().replicas, self.context);
         let outcome = if instance.borrow().serves_group(group) {
-            RpcOutcome::Response(Box::pin(serve_own(instance, request, interrupt)).await)
+            self.serve_locally(request, None).await
         } else {
             let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
             let request = RequestKind::Execute(request);
@@ -257,8 +278,51 @@ impl<'a> Batch<'a> {
         (!is_speculative || response.results.len() == executions).then_some(response)
     }
 
-    /// Records that `call` has run on `group` with `result`.
+    /// Adds the state of the session and of the transaction to `share`.
+    pub fn add_state(&self, share: &mut Share, mut progress: TransactionProgress) {
+        progress.has_other_participants |= self.is_speculative;
+        share.statements[0].transaction = Some(progress);
+        share.statements[0].sequences = Some(self.context.sequences.borrow().clone());
+    }
+
+    /// Runs the share in `request` on this instance, which leads its replica set, as [`serve`] does.
+    pub async fn serve_locally(
+        &self,
+        mut request: ForwardedRequest,
+        id: Option<WriteId>,
+    ) -> RpcOutcome {
+        let Batch { instance, interrupt, .. } = *self;
+        let own = PeerAddr::new(instance.borrow().env.config.address.as_str());
+        let is_complete = instance.borrow_mut().rpc.received_templates.complete(&own, &mut request);
+        assert!(is_complete, "a request that has not been encoded has its templates");
+        let served = async {
+            match resolve_all(instance, &request, interrupt).await {
+                Ok(statements) => serve(instance, &request, &statements, id, interrupt).await,
+                Err(error) => ResponseKind::Failed(error),
+            }
+        };
+        RpcOutcome::Response(Box::pin(served).await)
+    }
+
+    /// Records in the transaction that `call` has run on `group` with `result`.
     async fn record(
+        &self,
+        group: GroupId,
+        call: &Call<'_>,
+        result: ExecutionResult,
+    ) -> SqlResult<BatchResult> {
+        self.transaction.advance(group, may_write(call), result.report);
+        if may_write(call) {
+            self.transaction.count_written(result.tag.1 as usize, call.bytes());
+        }
+        let BatchResult { rows, completion } = self.accept(group, call, result)?;
+        let mut outcome = Outcome { result: Ok(completion), barrier: None };
+        definitions::finish_statement(self.instance, call, &mut outcome, &mut NullSink).await;
+        outcome.result.map(|completion| BatchResult { rows, completion })
+    }
+
+    /// Counts that `call` has run on `group`, and converts its result for the session.
+    pub fn accept(
         &self,
         group: GroupId,
         call: &Call<'_>,
@@ -266,16 +330,10 @@ impl<'a> Batch<'a> {
     ) -> SqlResult<BatchResult> {
         let tag = CommandTag::from_wire(command, count)
             .ok_or_else(|| SqlError::internal("unknown command tag in response"))?;
-        let writes = !call.prepared.access.relations.writes.is_empty();
-        self.instance.borrow_mut().observe_report(group, report);
-        self.transaction.advance(group, writes, report);
-        if writes {
-            self.transaction.count_written(count as usize, call.bytes());
-        }
         let result = Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) });
         let mut outcome = Outcome { result, barrier: None };
-        definitions::finish_statement(self.instance, call, &mut outcome, &mut NullSink).await;
         let state = &mut *self.instance.borrow_mut();
+        state.observe_report(group, report);
         state.env.collector.record_statement(state.env.now.mono, state.env.now.mono, None, false);
         if state.serves_group(group) {
             record_local_statement(&mut state.env, call);
@@ -290,6 +348,10 @@ impl<'a> Batch<'a> {
         }
         outcome.result.map(|completion| BatchResult { rows, completion })
     }
+}
+
+pub(super) fn may_write(call: &Call<'_>) -> bool {
+    !call.prepared.access.relations.writes.is_empty()
 }
 
 impl State {
@@ -320,34 +382,24 @@ impl State {
     }
 }
 
-/// Runs the share in `request` on this instance, which is that of its session.
-async fn serve_own(
-    instance: &InstanceHandle,
-    mut request: ForwardedRequest,
-    interrupt: &Interrupt,
-) -> ResponseKind {
-    let own = PeerAddr::new(instance.borrow().env.config.address.as_str());
-    let is_complete = instance.borrow_mut().rpc.received_templates.complete(&own, &mut request);
-    assert!(is_complete, "a request that has not been encoded has its templates");
-    match resolve_all(instance, &request, interrupt).await {
-        Ok(statements) => serve(instance, &request, &statements, interrupt).await,
-        Err(error) => ResponseKind::Failed(error),
-    }
-}
-
 /// Runs this leader's share of a batch, and responds once all that it has read is committed.
-/// `statements` are those of `request`.
+/// `statements` are those of `request`, and `write_id` is that of a share with a prepare.
 pub async fn serve(
     instance: &InstanceHandle,
     request: &ForwardedRequest,
     statements: &[ResolvedStatement],
+    write_id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let ExecutionMode::Batch(share) = &request.mode else { unreachable!("a batch is served") };
     let term = instance.borrow().replicas.leading_term().ok();
-    match run_share(instance, request, statements, interrupt).await {
+    match run_share(instance, request, share, statements, interrupt).await {
         // In another term, the log index could name another entry.
         Ok(_) if instance.borrow().replicas.leading_term().ok() != term => {
             ResponseKind::Failed(transaction_lost())
+        }
+        Ok((response, _)) if share.prepare.is_some() => {
+            wait::boxed(|| batch_commit::vote(instance, share, response, write_id, interrupt)).await
         }
         Ok((response, index)) => {
             let response = ResponseKind::Payload(format::encode(&response));
@@ -357,15 +409,16 @@ pub async fn serve(
     }
 }
 
-/// Returns the response to `request`, and the log index that must commit before it is sent.
+/// Returns the response to `request`, whose executions are `share`, and the log index that must commit
+/// before it is sent.
 async fn run_share(
     instance: &InstanceHandle,
     request: &ForwardedRequest,
+    share: &ForwardedBatch,
     statements: &[ResolvedStatement],
     interrupt: &Interrupt,
 ) -> SqlResult<(BatchResponse, Option<LogIndex>)> {
     let malformed = || SqlError::internal("malformed batch");
-    let ExecutionMode::Batch(share) = &request.mode else { return Err(malformed()) };
     let progress = request.statements.first().and_then(|first| first.transaction);
     let progress = progress.ok_or_else(malformed)?;
     // No statement of a batch changes its session, so the first one describes it for all.

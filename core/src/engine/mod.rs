@@ -14,6 +14,7 @@
 //! code.
 
 pub mod batch;
+pub mod batch_commit;
 pub mod dispatch;
 pub mod login;
 pub mod oversized;
@@ -549,9 +550,11 @@ impl Engine for InstanceEngine {
         &self,
         context: &SessionContext,
         statements: &[BoundStatement],
+        is_last: bool,
         interrupt: &Interrupt,
     ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
-        let results = boxed(|| batch::execute(&self.instance, context, statements, interrupt));
+        let results =
+            boxed(|| batch::execute(&self.instance, context, statements, is_last, interrupt));
         results.await.map(Option::unwrap_or_default)
     }
 

@@ -94,9 +94,10 @@ impl RoutineEngine for InstanceEngine {
         &'a self,
         context: &'a SessionContext,
         statements: &'a [BoundStatement],
+        is_last: bool,
         interrupt: &'a Interrupt,
     ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>> {
-        Box::pin(batch::execute(&self.instance, context, statements, interrupt))
+        Box::pin(batch::execute(&self.instance, context, statements, is_last, interrupt))
     }
 
     fn owns(&self, bucket: BucketId) -> bool {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::stream::StreamRef;
 use crate::follower::message::QuerySnapshot;
 use crate::membership::message::{read_pair, write_pair};
+use crate::txn::message::OneRoundOffer;
 
 /// A list of statements of one session, for the leader of `group` or for one of its followers. Its
 /// copies share the list, so that the sender can keep one at little cost.
@@ -75,6 +76,18 @@ pub struct ForwardedBatch {
     pub executions: Vec<BatchExecution>,
     /// The number of replica sets that have a share.
     pub shares: u32,
+    /// The prepare that follows the executions. The request must then be a
+    /// [`Write`](super::RequestKind::Write). Since format 4.
+    pub prepare: Option<Box<BatchPrepare>>,
+}
+
+/// The request to prepare a [batch that is a whole transaction](crate::engine::batch_commit).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BatchPrepare {
+    /// The progress of the transaction after the batch.
+    pub transaction: TransactionProgress,
+    pub primary: GroupId,
+    pub offer: OneRoundOffer,
 }
 
 /// One execution in a [`ForwardedBatch`].
@@ -87,7 +100,13 @@ pub struct BatchExecution {
     pub parameters: Parameters,
 }
 
-basalt_base::wire_struct!(ForwardedBatch { executions, shares });
+basalt_base::wire_struct!(ForwardedBatch {
+    executions,
+    shares,
+    #[since(4)]
+    prepare
+});
+basalt_base::wire_struct!(BatchPrepare { transaction, primary, offer });
 basalt_base::wire_struct!(BatchExecution { position, statement, parameters });
 
 /// The part of a forwarded statement that is the same in all of its executions: its text, and the

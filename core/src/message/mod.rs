@@ -22,8 +22,8 @@ pub mod stream;
 
 pub use self::cancel_request::{Signal, SignalOutcome};
 pub use self::forwarded::{
-    BatchExecution, ExecutionMode, ForwardedBatch, ForwardedRequest, ForwardedStatement,
-    Parameters, StatementTemplate,
+    BatchExecution, BatchPrepare, ExecutionMode, ForwardedBatch, ForwardedRequest,
+    ForwardedStatement, Parameters, StatementTemplate,
 };
 pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
 pub use crate::cold::message::ColdRequest;

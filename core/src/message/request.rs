@@ -494,11 +494,11 @@ impl RequestKind {
                 let (group, id) = Wire::read(r)?;
                 // Check the inner tag first, so that a malformed message cannot nest without bound.
                 match r.clone().u8()? {
-                    STATEMENT | ROUTINE | 9 => {
-                        RequestKind::Write { group, id, request: Box::new(Self::read(r)?) }
-                    }
+                    STATEMENT | ROUTINE | 9 => {}
+                    BATCH if r.format() >= FormatVersion(4) => {}
                     tag => return r.unknown_tag(tag),
                 }
+                RequestKind::Write { group, id, request: Box::new(Self::read(r)?) }
             }
             32 => RequestKind::WriteOutcome { group: Wire::read(r)?, id: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
@@ -638,6 +638,11 @@ impl ResponseKind {
     /// Returns the response as a frame, which is logged with a forwarded write.
     pub fn encode(&self) -> Bytes {
         basalt_base::format::frame(|w| self.write(w))
+    }
+
+    /// Decodes a frame of [`ResponseKind::encode`].
+    pub fn decode(frame: Bytes) -> CodecResult<ResponseKind> {
+        ResponseKind::read(&mut basalt_base::format::open(frame, "logged response")?)
     }
 
     pub fn write(&self, w: &mut Writer) {

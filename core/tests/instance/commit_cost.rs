@@ -16,7 +16,10 @@ thread_local! {
 fn record(body: &Body) -> bool {
     let Body::Request(Request { kind, .. }) = body else { return false };
     let name = match kind {
-        RequestKind::Write { .. } => "execute",
+        RequestKind::Write { .. } => match kind.forwarded().map(|request| &request.mode) {
+            Some(ExecutionMode::Batch(_)) => "batch and prepare",
+            _ => "execute",
+        },
         RequestKind::Execute(request) => match request.mode {
             ExecutionMode::Single => "execute",
             ExecutionMode::Routine { .. } => "call",

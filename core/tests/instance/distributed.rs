@@ -880,7 +880,7 @@ fn participant_other_than_the_primary_refuses_to_decide() {
         let state = &mut *shared.borrow_mut();
         let id = state.transactions.next_id(state.env.instance_id());
         let shard = state.replicas.shard.as_mut().unwrap();
-        shard.prepare(state.env.now, id, GroupId(2), None, Vec::new(), Default::default()).unwrap();
+        shard.prepare(state.env.now, id, GroupId(2), None, Default::default(), None).unwrap();
         (id, state.env.spawner.clone())
     };
     let request =

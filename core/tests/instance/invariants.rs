@@ -4,6 +4,7 @@ use basalt_base::{BucketId, LogIndex, Term, TransactionId};
 use basalt_consensus::raft::SnapshotMeta;
 use basalt_core::internals::rebalance::handover::apply_bucket_change;
 use basalt_core::internals::state::InstanceHandle;
+use basalt_shard::feed::LoggedWrites;
 use basalt_shard::txn::ledger::BucketChange;
 use basalt_types::RowWrite;
 
@@ -29,7 +30,8 @@ fn deletion(state: &State) -> RowWrite {
 fn prepare(state: &mut State, number: u64) -> TransactionId {
     let (id, write) = (TransactionId { instance: InstanceId(9), number }, deletion(state));
     let (now, shard) = (state.env.now, state.replicas.shard.as_mut().unwrap());
-    shard.prepare(now, id, GroupId(1), None, vec![write], Default::default()).unwrap();
+    let writes = LoggedWrites { writes: vec![write], ..LoggedWrites::default() };
+    shard.prepare(now, id, GroupId(1), None, writes, None).unwrap();
     id
 }
 

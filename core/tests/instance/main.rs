@@ -14,6 +14,7 @@ mod altered_types;
 mod arbiters;
 mod backpressure;
 mod backup;
+mod batch_commit;
 mod batches;
 mod bulk_copy;
 mod catalog_changes;

@@ -124,7 +124,8 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
         let table = shard.store.tables().next().unwrap().id;
         let write = RowWrite { table, bucket: BucketId(1), key: Bytes::new(), row: None };
         let id = TransactionId { instance: InstanceId(2), number: 1 };
-        shard.prepare(now, id, GroupId(2), None, vec![write], Default::default()).unwrap();
+        let writes = basalt_shard::feed::LoggedWrites { writes: vec![write], ..Default::default() };
+        shard.prepare(now, id, GroupId(2), None, writes, None).unwrap();
     });
     world.run(Duration::from_millis(100));
     assert!(has_prepared(&world, 0));

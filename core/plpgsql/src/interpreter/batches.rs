@@ -12,6 +12,10 @@
 //! statements that have run ahead.
 //!
 //! Only current plans join a group, because planning can fail, and must do so in its turn.
+//!
+//! A group can also carry the commit of its transaction, if the routine is certain to return after it.
+//! Its results must then need no conversion, and it must be followed by the end of the routine or by
+//! `RETURN` of a variable.
 
 use basalt_base::SqlResult;
 use basalt_exec::RowSink;
@@ -19,7 +23,9 @@ use basalt_types::SqlType;
 
 use super::Interpreter;
 use super::plans::{Bound, volatile_command};
-use crate::ast::{IntoClause, Query, Slot, Sql, Statement, StatementKind, Target};
+use crate::ast::{
+    CachedPlan, IntoClause, Query, Reference, Slot, Sql, Statement, StatementKind, Target,
+};
 use crate::sql_runner::{BatchOutcome, BatchedRows};
 
 /// The maximum number of statements in a group.
@@ -60,10 +66,11 @@ impl Interpreter<'_> {
             return 0;
         }
         let group = self.bind_group(statements);
+        let is_last = group.len() > 1 && self.returns_after(&group, statements);
         let (plans, calls): (Vec<_>, Vec<_>) = (group.into_iter())
             .map(|bound| (bound.plan.clone(), (bound.plan.prepared.clone(), bound.params)))
             .unzip();
-        let covered = match self.sql_runner.execute_batch(calls) {
+        let covered = match self.sql_runner.execute_batch(calls, is_last) {
             BatchOutcome::Ran(results) => {
                 self.early_results.extend(plans.into_iter().zip(results));
                 self.early_results.len()
@@ -105,6 +112,54 @@ impl Interpreter<'_> {
             assigned.extend(targets.iter().map(|target| target.slot).chain([self.program.found]));
         }
         group
+    }
+
+    /// Returns whether the routine is certain to return once `group`, the first of `statements`, has
+    /// succeeded.
+    fn returns_after(&self, group: &[Bound], statements: &[Statement]) -> bool {
+        let program = self.program;
+        let needs_no_value = self.result_type == SqlType::Void || !program.outputs.is_empty();
+        let returns = match statements.get(group.len()).map(|next| &next.kind) {
+            None => {
+                let end = |list: &[Statement]| list.as_ptr_range().end;
+                needs_no_value && end(statements) == end(&program.body.statements)
+            }
+            Some(StatementKind::Return(None)) => needs_no_value,
+            Some(StatementKind::Return(Some(sql))) => match sql.references[..] {
+                [Reference { slot, field: None, .. }] => {
+                    sql.is_reference && self.types[slot].ty == self.result_type
+                }
+                _ => false,
+            },
+            Some(_) => false,
+        };
+        returns
+            && !program.options.returns_set
+            && !self.result_type.is_row()
+            && group
+                .iter()
+                .zip(statements)
+                .all(|(bound, statement)| self.accepts_any_result(&statement.kind, &bound.plan))
+    }
+
+    /// Returns whether the statement `kind` of a group cannot fail in its turn, after `plan` has
+    /// returned at most one row.
+    fn accepts_any_result(&self, kind: &StatementKind, plan: &CachedPlan) -> bool {
+        let StatementKind::Run { into, .. } = kind else { return true };
+        let (Some(into), Some(columns)) = (into, &plan.prepared.columns) else {
+            return into.is_none() && plan.prepared.columns.is_none();
+        };
+        !into.is_strict
+            && plan.row_type().is_ok()
+            && into.targets.len() <= columns.len()
+            && into.targets.iter().zip(columns.iter()).all(|(target, column)| {
+                let ty = &self.types[target.slot];
+                self.is_plain(target)
+                    && !self.program.variables[target.slot].is_not_null
+                    && !ty.ty.is_row()
+                    && ty.ty == column.ty
+                    && (ty.typmod < 0 || ty.typmod == column.typmod)
+            })
     }
 
     /// Returns whether an assignment to `target` evaluates no subscript or domain constraint, which

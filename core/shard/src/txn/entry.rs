@@ -5,12 +5,13 @@
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
 //!                    210 fill · 211 feed · 212 format, which has no fields
-//!                    since format 4: 61 deferred writes · 62 steps · 213 compressed fill
+//!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps · 213 compressed fill
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
+//! forwarded prepare    a [`Receipt`], the fields of a `prepare`
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
 //! steps     until the end of the entry: length u16, a whole `prepare` or `end` entry
 //! forget    list<transaction>
@@ -48,6 +49,7 @@ use super::receipts::Receipt;
 use crate::feed::{FeedChange, WriteHistory};
 
 const FORWARDED: u8 = 20;
+const FORWARDED_PREPARE: u8 = 21;
 const STAGED_INTENTS: u8 = 60;
 const DEFERRED_WRITES: u8 = 61;
 const STEPS: u8 = 62;
@@ -62,6 +64,8 @@ pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
 pub const COMPRESSED_FILLS_SINCE: FormatVersion = FormatVersion(4);
 /// The first format with [`ShardEntry::Steps`].
 pub const STEPS_SINCE: FormatVersion = FormatVersion(4);
+/// The first format in which a [`ShardEntry::Prepare`] can have a receipt.
+pub const PREPARE_RECEIPTS_SINCE: FormatVersion = FormatVersion(4);
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
 
@@ -104,6 +108,8 @@ pub enum ShardEntry {
         transaction: TransactionId,
         primary: GroupId,
         final_vote: Option<FinalVote>,
+        /// The results of the statements that have arrived in the same request, if any.
+        receipt: Option<Receipt>,
         writes: Vec<RowWrite>,
         history: WriteHistory,
     },
@@ -177,6 +183,12 @@ fn read_history(r: &mut Reader) -> CodecResult<WriteHistory> {
     }
     let history = WriteHistory::read(r)?;
     if history.is_empty() { r.unknown_tag(0_u8) } else { Ok(history) }
+}
+
+fn read_prepare(r: &mut Reader, receipt: Option<Receipt>) -> CodecResult<ShardEntry> {
+    let (transaction, primary) = Wire::read(r)?;
+    let (final_vote, writes, history) = (Wire::read(r)?, Wire::read(r)?, read_history(r)?);
+    Ok(ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history })
 }
 
 fn write_compressed(w: &mut Writer, writes: &WriteBlock) {
@@ -280,13 +292,16 @@ impl ShardEntry {
         with_history(w, history)
     }
 
-    /// Returns the receipt of an encoded entry, or `None` unless it is a `Forwarded` entry.
+    /// Returns the receipt of an encoded entry, if it has one.
     pub fn receipt(bytes: &Bytes) -> Option<Receipt> {
-        if bytes.get(1) != Some(&FORWARDED) {
+        if !matches!(bytes.get(1), Some(&(FORWARDED | FORWARDED_PREPARE))) {
             return None;
         }
         let mut r = format::open(bytes.clone(), "shard entry").ok()?;
-        r.u8().and_then(|_| r.u64()).and_then(|_| Receipt::read(&mut r)).ok()
+        if r.u8().ok()? == FORWARDED {
+            r.u64().ok()?;
+        }
+        Receipt::read(&mut r).ok()
     }
 
     /// Encodes a `StagedIntents` entry from borrowed writes.
@@ -395,8 +410,16 @@ impl ShardEntry {
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 w.into_bytes()
             }
-            ShardEntry::Prepare { transaction, primary, final_vote, writes, history } => {
-                let mut w = write_header(5, encoded_capacity(writes) + 64);
+            ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history } => {
+                let mut w = match receipt {
+                    None => write_header(5, encoded_capacity(writes) + 64),
+                    Some(receipt) => {
+                        let mut w = format::begin_format(PREPARE_RECEIPTS_SINCE);
+                        w.u8(FORWARDED_PREPARE);
+                        receipt.write(&mut w);
+                        w
+                    }
+                };
                 transaction.write(&mut w);
                 primary.write(&mut w);
                 final_vote.write(&mut w);
@@ -488,15 +511,10 @@ impl ShardEntry {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
                 ShardEntry::Decision { commit }
             }
-            5 => {
-                let (transaction, primary) = Wire::read(&mut r)?;
-                ShardEntry::Prepare {
-                    transaction,
-                    primary,
-                    final_vote: Wire::read(&mut r)?,
-                    writes: Wire::read(&mut r)?,
-                    history: read_history(&mut r)?,
-                }
+            5 => read_prepare(&mut r, None)?,
+            FORWARDED_PREPARE if r.format() >= PREPARE_RECEIPTS_SINCE => {
+                let receipt = Receipt::read(&mut r)?;
+                read_prepare(&mut r, Some(receipt))?
             }
             6 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
@@ -623,6 +641,7 @@ mod tests {
                     transaction,
                     primary: GroupId(2),
                     final_vote: None,
+                    receipt: None,
                     writes: vec![write],
                     history: WriteHistory::default(),
                 },

@@ -176,6 +176,11 @@ impl Receipts {
     pub fn is_fenced(&self, id: WriteId) -> bool {
         self.fenced_term == id.term && self.fenced.contains(&id.attempt)
     }
+
+    /// Returns whether [`Receipts::fence`] may have been called for `id`, even without success.
+    pub fn may_be_fenced(&self, id: WriteId) -> bool {
+        self.is_fenced(id) || self.fenced_term == id.term && self.fenced.len() >= FENCED_MAX
+    }
 }
 
 #[cfg(test)]

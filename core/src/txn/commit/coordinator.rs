@@ -110,11 +110,7 @@ async fn prepare_and_decide(
 ) -> SqlResult<()> {
     let deadline = instance.borrow().env.leader_wait_deadline();
     let is_large = instance.borrow().may_be_large(transaction);
-    // A large transaction gets the full timeout for each phase.
-    let phase_deadline =
-        || if is_large { instance.borrow().env.leader_wait_deadline() } else { deadline };
-    let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
-    let writers: Vec<GroupId> = writers.map(|(group, _)| group).collect();
+    let writers = writers_of(transaction);
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
     let has_to_prepare = !writers.is_empty() || !is_consistent || transaction.has_locked();
     let own = instance.borrow().replicas.own_group();
@@ -128,41 +124,81 @@ async fn prepare_and_decide(
             .min_by_key(|group| (*group != own, unsent.is_first_request(*group))),
     };
     let offer = instance.borrow().one_round_offer(transaction, &writers, unsent, check);
-    let mut unvalidated = None;
     if let Some((offer, primary)) = offer.zip(primary).filter(|_| interrupt.reason().is_none()) {
         // An interrupt cannot stop this step, because it may already have committed.
-        match one_round::prepare(instance, transaction, primary, &offer, unsent, deadline).await {
-            Votes::Final(stamp) => {
-                basalt_runtime::sometimes!("transaction: commits in one round");
-                assert!(unsent.is_empty(), "a participant has voted without its writes or locks");
-                let decision = CommitDecision { primary, stamp, is_logged: false };
-                outcomes::commit(instance, transaction, decision);
-                return Ok(());
-            }
-            Votes::Refused(error) => {
-                outcomes::abort(instance, transaction);
-                return Err(error);
-            }
-            Votes::Incomplete => {
-                // The primary keeps its decision for twice this timeout.
-                let deadline =
-                    deadline + instance.borrow().env.config.times.leader_wait_timeout / 2;
-                let request = ShardRequest::ResolveOutcome { transaction: transaction.id() };
-                return ask_primary(instance, transaction, primary, request, deadline).await;
-            }
-            Votes::Conditional(readers) => unvalidated = Some(readers),
+        let votes =
+            one_round::prepare(instance, transaction, primary, &offer, unsent, deadline).await;
+        assert!(unsent.is_empty(), "a participant has voted without its writes or locks");
+        return follow_votes(instance, transaction, primary, votes, deadline, check, interrupt)
+            .await;
+    }
+    let mut ready = Ok(());
+    if has_to_prepare {
+        ready =
+            wait::boxed(|| prepare(instance, transaction, &writers, primary, unsent, interrupt))
+                .await;
+    }
+    assert!(ready.is_err() || unsent.is_empty(), "a participant lacks its writes or locks");
+    // A large transaction gets the full timeout for each phase.
+    let deadline = (!is_large).then_some(deadline);
+    decide(instance, transaction, primary, ready, deadline, check, interrupt).await
+}
+
+/// Ends a transaction whose participants were all asked for final votes until `deadline`.
+///
+/// # Errors
+/// As [`commit`].
+pub async fn follow_votes(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    primary: GroupId,
+    votes: Votes,
+    deadline: Mono,
+    check: DefinitionCheck<'_>,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    match votes {
+        Votes::Final(stamp) => {
+            basalt_runtime::sometimes!("transaction: commits in one round");
+            let decision = CommitDecision { primary, stamp, is_logged: false };
+            outcomes::commit(instance, transaction, decision);
+            Ok(())
+        }
+        Votes::Refused(error) => {
+            outcomes::abort(instance, transaction);
+            Err(error)
+        }
+        Votes::Incomplete => {
+            // The primary keeps its decision for twice this timeout.
+            let deadline = deadline + instance.borrow().env.config.times.leader_wait_timeout / 2;
+            let request = ShardRequest::ResolveOutcome { transaction: transaction.id() };
+            wait::boxed(|| ask_primary(instance, transaction, primary, request, deadline)).await
+        }
+        Votes::Conditional(readers) => {
+            let readers: Vec<_> = readers.into_iter().map(|group| (group, true)).collect();
+            let unsent = &UnsentWrites::default();
+            let valid = validate_prepared(instance, transaction, &readers, unsent, deadline);
+            let ready =
+                unless_interrupted(interrupt, valid).await.unwrap_or_else(|| interrupt.check());
+            decide(instance, transaction, Some(primary), ready, Some(deadline), check, interrupt)
+                .await
         }
     }
+}
+
+/// Runs the second phase of the commit, after a first one with the result `ready`. `primary` is `None`
+/// if the transaction has not written. Without a `deadline`, the phase gets the full timeout.
+async fn decide(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    primary: Option<GroupId>,
+    ready: SqlResult<()>,
+    deadline: Option<Mono>,
+    check: DefinitionCheck<'_>,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
     let ready = async {
-        if let Some(readers) = unvalidated {
-            let readers: Vec<_> = readers.into_iter().map(|group| (group, true)).collect();
-            let valid = validate_prepared(instance, transaction, &readers, unsent, deadline);
-            unless_interrupted(interrupt, valid).await.unwrap_or_else(|| interrupt.check())?;
-        } else if has_to_prepare {
-            wait::boxed(|| prepare(instance, transaction, &writers, primary, unsent, interrupt))
-                .await?;
-        }
-        assert!(unsent.is_empty(), "a participant has not received its writes or locks");
+        ready?;
         // The responses have reported the schema changes that precede this transaction.
         wait_for_known_catalog(instance, interrupt).await?;
         check(&instance.borrow()).map(drop)
@@ -176,10 +212,17 @@ async fn prepare_and_decide(
         }
         return ready;
     };
-    let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
+    let mut others = writers_of(transaction);
+    others.retain(|group| *group != primary);
     let request =
         ShardRequest::Decide { transaction: transaction.id(), others, clock: transaction.clock() };
-    ask_primary(instance, transaction, primary, request, phase_deadline()).await
+    let deadline = deadline.unwrap_or_else(|| instance.borrow().env.leader_wait_deadline());
+    ask_primary(instance, transaction, primary, request, deadline).await
+}
+
+fn writers_of(transaction: &Transaction) -> Vec<GroupId> {
+    let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
+    writers.map(|(group, _)| group).collect()
 }
 
 /// Sends `request`, to which `primary` responds with its decision, and broadcasts that. The primary

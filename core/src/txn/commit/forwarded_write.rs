@@ -13,8 +13,7 @@
 //! set, which needs one round trip to learn the log position in a new term, and another whenever
 //! its position has become too old. See [`basalt_shard::txn::receipts`] for the safety argument.
 
-use basalt_base::format;
-use basalt_base::{GroupId, LogIndex, SqlState, Term};
+use basalt_base::{GroupId, LogIndex, SqlState, Term, TransactionId};
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::txn::receipts::{WriteId, WriteOutcome};
@@ -31,6 +30,8 @@ use crate::wait::{self, unless_interrupted};
 /// The number of entries by which a write's log position may trail the commit index. Replicas
 /// remember about twice as many receipts, so that they can still prove that the write is absent.
 const POSITION_LAG_MAX: u64 = 16_384;
+/// The maximum size of a result that is logged, in bytes.
+pub const LOGGED_BYTES_MAX: usize = 4 << 10;
 
 /// Sends `request`, which commits writes, to the leader of `group`, and looks up its outcome if the
 /// response is lost. The response [`ResponseKind::LogPosition`] means that the request was not
@@ -43,7 +44,23 @@ pub async fn call(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
-    let id = instance.borrow_mut().next_write_id(group);
+    let id = {
+        let state = &mut *instance.borrow_mut();
+        let attempt = state.transactions.next_id(state.env.instance_id());
+        write_id(state, group, attempt)
+    };
+    call_as(instance, group, id, request, deadline, interrupt).await
+}
+
+/// Like [`call`], for a write that already has its `id`.
+pub async fn call_as(
+    instance: &InstanceHandle,
+    group: GroupId,
+    id: WriteId,
+    request: RequestKind,
+    deadline: Mono,
+    interrupt: &Interrupt,
+) -> Option<RpcOutcome> {
     let request = RequestKind::Write { group, id, request: Box::new(request) };
     let mut outcome =
         client::call_leader_interruptible(instance, group, request, deadline, interrupt).await?;
@@ -124,8 +141,7 @@ fn response_for(outcome: WriteOutcome<'_>, term: Term, committed: LogIndex) -> R
     match outcome {
         WriteOutcome::Committed(response) => {
             basalt_runtime::sometimes!("forwarded write: lost response is found in the log");
-            format::open(Bytes::copy_from_slice(response), "logged response")
-                .and_then(|mut reader| ResponseKind::read(&mut reader))
+            ResponseKind::decode(Bytes::copy_from_slice(response))
                 .unwrap_or_else(|_| ResponseKind::Failed(outcome_unknown()))
         }
         WriteOutcome::Absent => {
@@ -145,12 +161,12 @@ pub fn reject_outdated_write(replicas: &Replicas, id: WriteId) -> Option<Respons
     is_outdated.then_some(ResponseKind::LogPosition { term, committed })
 }
 
-impl State {
-    /// Allocates the id for an attempt to forward a write to the leader of `group`.
-    fn next_write_id(&mut self, group: GroupId) -> WriteId {
-        let local = self.replicas.group(group).map(|member| (member.term(), member.committed()));
-        let reported = self.rpc.log_positions.get(&group).copied();
-        let (term, after) = local.max(reported).unwrap_or_default();
-        WriteId { attempt: self.transactions.next_id(self.env.instance_id()), term, after }
-    }
+/// Returns the id of the `attempt` to forward a write to the leader of `group`. Its term is one in
+/// which a leader has already been elected, so no later response can come from an earlier term.
+pub fn write_id(state: &State, group: GroupId, attempt: TransactionId) -> WriteId {
+    let member = state.replicas.group(group).filter(|member| member.leader().is_some());
+    let local = member.map(|member| (member.term(), member.committed()));
+    let reported = state.rpc.log_positions.get(&group).copied();
+    let (term, after) = local.max(reported).unwrap_or_default();
+    WriteId { attempt, term, after }
 }

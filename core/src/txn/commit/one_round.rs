@@ -20,25 +20,30 @@
 //! votes. A participant without one discards its state of the transaction, and so can never prepare
 //! it. One that commits before the primary remembers that until the primary has committed too.
 //!
+//! A request that both opens and prepares a transaction needs no such state. It must be a
+//! [forwarded write](super::forwarded_write) instead, in a term that the coordinator knew before it
+//! sent any request, and a participant without a vote [fences](fence) the transaction in its term.
+//!
 //! This resembles the parallel commits of CockroachDB (Taft et al., SIGMOD 2020, section 3.1.2).
 //! Its price is that rows in doubt wait for any participant that is down, not only for the primary.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlState, Timestamp, TransactionId};
+use basalt_base::{GroupId, LogIndex, SqlError, SqlState, Timestamp, TransactionId};
 use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_runtime::Mono;
 use basalt_session::Transaction;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
+use basalt_shard::txn::receipts::WriteId;
 use basalt_types::RowWrite;
 
 use super::unsent_writes::UnsentWrites;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::message::OneRoundOffer;
 use crate::wait::{self, respond_when_committed};
@@ -73,8 +78,15 @@ pub async fn prepare(
     let prepare = async |group: &GroupId| {
         let (progress, offer) = (transaction.progress(*group), Some(offer.clone()));
         let request = ShardRequest::Prepare { transaction: progress, primary, offer };
-        let vote = call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await;
-        match vote {
+        (*group, call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await)
+    };
+    collect_votes(transaction, wait::join(offer.writers.iter().map(prepare)).await)
+}
+
+/// Records the `votes` of all writers in `transaction`, and [counts](count_votes) them.
+pub fn collect_votes(transaction: &Transaction, votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
+    for (_, vote) in &votes {
+        match *vote {
             RpcOutcome::Response(ResponseKind::FinalVote(clock)) => {
                 observe_vote(transaction, clock, FINAL_VOTE_CHANGES_MAX);
             }
@@ -83,9 +95,8 @@ pub async fn prepare(
             }
             _ => {}
         }
-        (*group, vote)
-    };
-    count_votes(wait::join(offer.writers.iter().map(prepare)).await)
+    }
+    count_votes(votes)
 }
 
 /// Records a participant's vote with its `clock` and its number of `changes`, from which the primary
@@ -192,14 +203,24 @@ pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> Respon
             Some(TwoPhaseRecord::Prepared(prepared)) => (prepared.final_vote.as_ref())
                 .map_or_else(refusal, |vote| ResponseKind::FinalVote(vote.timestamp)),
             None => {
-                // A prepare that is still on its way must find no state.
-                state.transactions.close(id);
+                fence(state, id);
                 refusal()
             }
         };
         (response, state.replicas.last_uncommitted_index())
     };
     respond_when_committed(instance, index, response).await
+}
+
+/// Ensures that a request that is still on its way to this leader cannot prepare the transaction `id`.
+pub fn fence(state: &mut State, id: TransactionId) {
+    state.transactions.close(id);
+    if let Some(shard) = &mut state.replicas.shard
+        && let Some(term) = shard.leader_term()
+    {
+        // If too many are fenced already, no transaction can prepare with its first request.
+        shard.receipts.fence(WriteId { attempt: id, term, after: LogIndex(0) });
+    }
 }
 
 /// Returns whether the transaction `id` has read or locked rows on this leader other than those of

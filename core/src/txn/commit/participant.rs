@@ -10,10 +10,10 @@ use basalt_base::{
 use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
-use basalt_shard::feed::LoggedWrites;
 use basalt_shard::transactions::{ReadValidity, rows_moved, transaction_lost, with_conflict_of};
 use basalt_shard::txn::Ledger;
 use basalt_shard::txn::ledger::{PreparedTransaction, TwoPhaseRecord};
+use basalt_shard::txn::receipts::Receipt;
 use basalt_storage::Store;
 
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
@@ -37,12 +37,14 @@ use crate::wait::{self, respond_when_committed};
 const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prepares a transaction and responds with a yes vote. The vote waits until the prepare entry is
-/// committed, unless this primary participant has yet to decide.
+/// committed, unless this primary participant has yet to decide. A `receipt` is logged with the
+/// transaction, which must not be large.
 pub async fn prepare(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     primary: GroupId,
     offer: Option<&OneRoundOffer>,
+    receipt: Option<&Receipt>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if instance.borrow_mut().touch_prepared(progress.id) {
@@ -50,6 +52,7 @@ pub async fn prepare(
         return vote(instance, progress.id, index, true).await;
     }
     if needs_several_entries(&instance.borrow(), progress.id) {
+        assert!(receipt.is_none(), "a large prepare ignores the fence of its receipt");
         return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
     }
     let mut waited = false;
@@ -58,7 +61,7 @@ pub async fn prepare(
         if let Err(error) = waiting.await {
             return ResponseKind::Failed(error);
         }
-        let prepared = instance.borrow_mut().try_prepare(progress, primary, offer);
+        let prepared = instance.borrow_mut().try_prepare(progress, primary, offer, receipt);
         let error = match prepared {
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
@@ -215,10 +218,9 @@ pub async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Re
                 aborted
             }
             None => {
-                // Discard its state so that it can no longer prepare here. Respond only once the
-                // log is committed, because an uncommitted abort could be overwritten and the next
-                // leader could still commit the transaction.
-                state.transactions.close(id);
+                // Respond only once the log is committed, because an uncommitted abort could be
+                // overwritten and the next leader could still commit the transaction.
+                one_round::fence(state, id);
                 Ok(state.replicas.last_uncommitted_index())
             }
         }
@@ -319,6 +321,7 @@ impl State {
         progress: TransactionProgress,
         primary: GroupId,
         offer: Option<&OneRoundOffer>,
+        receipt: Option<&Receipt>,
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
         if self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some())
@@ -334,11 +337,10 @@ impl State {
         // The freeze has listed the transactions that it waits for, and would miss this one.
         let is_frozen = primary == self.replicas.own_group() && self.admission().has_freeze();
         assert!(!is_frozen, "{id:?} prepares on its primary during a global snapshot");
-        let LoggedWrites { writes, history } =
-            validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
-        self.admit(Store::memory_for(&writes))?;
-        self.disk_space.check(&self.env, &self.replicas, &writes)?;
-        let has_read = depends_on_other_rows(&self.transactions, id, &writes);
+        let entry = validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
+        self.admit(Store::memory_for(&entry.writes))?;
+        self.disk_space.check(&self.env, &self.replicas, &entry.writes)?;
+        let has_read = depends_on_other_rows(&self.transactions, id, &entry.writes);
         let offer =
             offer.filter(|offer| !has_read && !self.replicas.has_newer_catalog(offer.catalog));
         let writers = offer.map(|offer| offer.writers.clone());
@@ -350,7 +352,7 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
-        let index = shard.prepare(now, id, primary, writers, writes, history);
+        let index = shard.prepare(now, id, primary, writers, entry, receipt.cloned());
         Ok((Some(index.map_err(|_| transaction_lost())?), has_read))
     }
 

@@ -1,0 +1,243 @@
+//! The commit of a [batch](super::batch) that is a whole transaction, in the batch's own round trip.
+//!
+//! Each share carries the request for a [final vote](crate::txn::commit::one_round):
+//!
+//! ```text
+//!   separately   run A, B, C ─► prepare A, B, C ─► reply
+//!   together     run and prepare A, B, C ─► reply
+//! ```
+//! The transaction may have committed before its caller has seen a result, so nothing that the caller
+//! does afterward may be able to fail. A prepared share also cannot return to a savepoint. The batch
+//! therefore runs in a transaction of its own, and only if that of its session has done nothing. If a
+//! share meets a lock or an error, all are aborted, and the statements run one by one in the session's
+//! transaction.
+//!
+//! A share is a [forwarded write](crate::txn::commit::forwarded_write), whose ID has the number of the
+//! transaction. Its results are logged with the prepare and survive a lost response. It is never sent
+//! again in a later term, because the leader of an earlier one may have reported that it has no vote.
+
+use std::collections::BTreeMap;
+
+use basalt_base::{CatalogVersion, GroupId, LogIndex, SqlResult, SqlState, format, wire_struct};
+use basalt_cluster::draft::concurrent_change;
+use basalt_session::{BatchResult, Interrupt, Transaction, result_not_sent};
+use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::entry::PREPARE_RECEIPTS_SINCE;
+use basalt_shard::txn::receipts::{Receipt, WriteId};
+use bytes::Bytes;
+
+use super::batch::{Batch, BatchResponse, Share, may_write};
+use crate::errors::outcome_unknown;
+use crate::message::{BatchPrepare, ForwardedBatch, ForwardedRequest, RequestKind, ResponseKind};
+use crate::state::{InstanceHandle, State};
+use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::commit::forwarded_write::{self, LOGGED_BYTES_MAX};
+use crate::txn::commit::{coordinator, forget, one_round, participant};
+use crate::txn::history::needs_several_entries;
+use crate::txn::message::OneRoundOffer;
+use crate::wait;
+
+/// The maximum number of executions. More would rarely have results that fit in the log.
+const EXECUTIONS_MAX: usize = 64;
+
+/// A leader's response to a share with a prepare, all of whose executions have succeeded.
+struct VotedShare {
+    response: BatchResponse,
+    /// The encoded response to the prepare. It is `None` in the copy that is logged.
+    vote: Option<Bytes>,
+    /// A log index that is committed, for the ID of the sender's next write.
+    committed: LogIndex,
+}
+
+wire_struct!(VotedShare { response, vote, committed });
+
+/// Returns the request for final votes if `batch`, which nothing follows in its transaction, can carry
+/// the commit.
+pub(super) fn offer(batch: &Batch<'_>) -> Option<OneRoundOffer> {
+    let (state, transaction) = (&*batch.instance.borrow(), batch.transaction);
+    let is_possible = batch.calls.len() <= EXECUTIONS_MAX
+        && state.replicas.cluster_format() >= PREPARE_RECEIPTS_SINCE
+        && transaction.is_unused()
+        // At READ COMMITTED, each statement is validated on its own.
+        && !transaction.is_read_committed()
+        && batch.calls.iter().all(|(_, call)| !call.prepared.may_defer_keys());
+    if !is_possible {
+        return None;
+    }
+    let mut has_writes = BTreeMap::<GroupId, bool>::new();
+    for (group, call) in &batch.calls {
+        *has_writes.entry(*group).or_default() |= may_write(call);
+    }
+    if has_writes.len() < 2 || has_writes.values().any(|writes| !writes) {
+        return None;
+    }
+    let catalog = check_definitions(state, batch).ok()?;
+    let writers = has_writes.into_keys().collect();
+    (!state.replicas.has_newer_catalog(catalog)).then_some(OneRoundOffer { writers, catalog })
+}
+
+/// The [check](coordinator::DefinitionCheck) of the definitions that `batch` and its caller use.
+fn check_definitions(state: &State, batch: &Batch<'_>) -> SqlResult<Option<CatalogVersion>> {
+    let current = state.replicas.committed_catalog(batch.context.database)?;
+    let known = batch.transaction.definitions.borrow();
+    let own = batch.calls.iter().map(|(_, call)| &call.prepared.access.relations.definition_reads);
+    let mut all = own.chain(known.iter().map(|known| &known.reads));
+    let hold = all.all(|reads| reads.hold_in(&current));
+    hold.then_some(Some(current.version)).ok_or_else(concurrent_change)
+}
+
+/// Runs and commits the `shares` of `batch`. Returns `None` if they have been aborted.
+///
+/// # Errors
+/// `08007` if the outcome or a result is unknown, or the error of an interrupt.
+pub(super) async fn commit(
+    batch: &Batch<'_>,
+    shares: BTreeMap<GroupId, Share>,
+    offer: OneRoundOffer,
+) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
+    let Batch { instance, interrupt, .. } = *batch;
+    interrupt.check()?;
+    let (transaction, own, deadline) = {
+        let state = &mut *instance.borrow_mut();
+        let id = state.transactions.begin(state.env.instance_id());
+        let transaction = Transaction::begin(id, batch.transaction.began());
+        (transaction, state.replicas.own_group(), state.env.leader_wait_deadline())
+    };
+    let primary = if offer.writers.contains(&own) { own } else { offer.writers[0] };
+    let requests = add_prepares(batch, &transaction, shares, primary, &offer);
+    let (mut votes, mut responses) = (Vec::new(), BTreeMap::new());
+    let send =
+        async |(id, share): (_, ForwardedRequest)| (share.group, send(batch, id, share).await);
+    for (group, (vote, response)) in wait::join(requests.into_iter().map(send)).await {
+        votes.push((group, vote));
+        responses.extend(response.map(|response| (group, response.results.into_iter())));
+    }
+    let votes = one_round::collect_votes(&transaction, votes);
+    let check = &|state: &State| check_definitions(state, batch);
+    let done = coordinator::follow_votes(
+        instance,
+        &transaction,
+        primary,
+        votes,
+        deadline,
+        check,
+        interrupt,
+    )
+    .await;
+    instance.borrow_mut().monitor.record_commit_reply(transaction.id(), done.as_ref().err());
+    forget(instance, &transaction);
+    match done {
+        Ok(()) => basalt_runtime::sometimes!("batch: commits in its own round trip"),
+        Err(error) if error.state == SqlState::TransactionResolutionUnknown => return Err(error),
+        Err(_) => {
+            basalt_runtime::sometimes!("batch: its commit is aborted");
+            return interrupt.check().map(|()| None);
+        }
+    }
+    batch.transaction.has_committed_early.set(true);
+    let mut results = Vec::with_capacity(batch.calls.len());
+    for (group, call) in &batch.calls {
+        let lost =
+            || outcome_unknown().with_detail("The transaction committed, but its result was lost.");
+        let result = responses.get_mut(group).and_then(Iterator::next).ok_or_else(lost)?;
+        results.push(Ok(batch
+            .accept(*group, call, result)
+            .map_err(|error| result_not_sent(&error))?));
+    }
+    Ok(Some(results))
+}
+
+/// Records the executions of `batch` in the new `transaction` as if they had succeeded, and returns
+/// the `shares` with their prepares and the IDs under which to send them.
+fn add_prepares(
+    batch: &Batch<'_>,
+    transaction: &Transaction,
+    mut shares: BTreeMap<GroupId, Share>,
+    primary: GroupId,
+    offer: &OneRoundOffer,
+) -> Vec<(WriteId, ForwardedRequest)> {
+    transaction.begin_statement();
+    transaction.next_attempt();
+    for (group, share) in &mut shares {
+        batch.add_state(share, transaction.progress(*group));
+    }
+    for (group, call) in &batch.calls {
+        transaction.advance(*group, may_write(call), None);
+    }
+    let request = |(group, share): (GroupId, Share)| {
+        let progress = transaction.progress(group);
+        let prepare = BatchPrepare { transaction: progress, primary, offer: offer.clone() };
+        let id = forwarded_write::write_id(&batch.instance.borrow(), group, transaction.id());
+        (id, share.into_request(group, offer.writers.len(), Some(Box::new(prepare))))
+    };
+    shares.into_iter().map(request).collect()
+}
+
+/// Sends `share` to the leader of its replica set as the write `id`. Returns its vote, and its response if
+/// that is known, which it can be even if the vote is not.
+async fn send(
+    batch: &Batch<'_>,
+    id: WriteId,
+    share: ForwardedRequest,
+) -> (RpcOutcome, Option<BatchResponse>) {
+    let (instance, group) = (batch.instance, share.group);
+    let outcome = if instance.borrow().serves_group(group) {
+        batch.serve_locally(share, Some(id)).await
+    } else {
+        let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
+        // An interrupt cannot stop this step, because it may already have committed.
+        let (request, never) = (RequestKind::Execute(share), Interrupt::default());
+        let outcome = forwarded_write::call_as(instance, group, id, request, deadline, &never);
+        outcome.await.unwrap_or(RpcOutcome::Unknown)
+    };
+    let payload = match outcome {
+        RpcOutcome::Response(ResponseKind::Payload(payload)) => payload,
+        RpcOutcome::Response(ResponseKind::NotLeader(_) | ResponseKind::LogPosition { .. }) => {
+            return (RpcOutcome::NotExecuted, None);
+        }
+        outcome => return (outcome, None),
+    };
+    let Ok(VotedShare { response, vote, committed }) = format::decode(payload, "batch vote") else {
+        return (RpcOutcome::Unknown, None);
+    };
+    let positions = &mut instance.borrow_mut().rpc.log_positions;
+    let position = positions.entry(group).or_default();
+    *position = (id.term, committed).max(*position);
+    let vote = vote.and_then(|vote| ResponseKind::decode(vote).ok());
+    (vote.map_or(RpcOutcome::Unknown, RpcOutcome::Response), Some(response))
+}
+
+/// Prepares the transaction of `share`, which has just run on this leader with `response`.
+pub(super) async fn vote(
+    instance: &InstanceHandle,
+    share: &ForwardedBatch,
+    response: BatchResponse,
+    write_id: Option<WriteId>,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let request = share.prepare.as_deref().zip(write_id).filter(|(prepare, id)| {
+        id.attempt == prepare.transaction.id
+            && response.results.len() == share.executions.len()
+            && !needs_several_entries(&instance.borrow(), id.attempt)
+    });
+    let Some((BatchPrepare { transaction, primary, offer }, id)) = request else {
+        return ResponseKind::Failed(transaction_lost());
+    };
+    let mut voted = VotedShare { response, vote: None, committed: id.after };
+    let results = format::encode(&voted);
+    // Without a final vote, a coordinator that has lost the results can still abort.
+    let (offer, logged) = match results.len() <= LOGGED_BYTES_MAX {
+        true => (Some(offer), ResponseKind::Payload(results)),
+        false => (None, ResponseKind::Failed(transaction_lost())),
+    };
+    let receipt = &Receipt { id, response: logged.encode() };
+    let vote =
+        participant::prepare(instance, *transaction, *primary, offer, Some(receipt), interrupt)
+            .await;
+    if let Some(shard) = &instance.borrow().replicas.shard {
+        voted.committed = shard.group.committed();
+    }
+    voted.vote = Some(vote.encode());
+    ResponseKind::Payload(format::encode(&voted))
+}
