@@ -68,7 +68,7 @@ pub enum Op {
     PairRead {
         pair: u64,
     },
-    /// Transfers money between two accounts in one statement.
+    /// Transfers money between two accounts in one statement, or in a pipeline of two.
     Transfer {
         from: u64,
         to: u64,

@@ -174,6 +174,22 @@ impl Codec {
         if let Op::Message { first, message } = op {
             self.last_sql = "";
             message.encode(first, self.client.is_multiple_of(4), out);
+        } else if let Op::Transfer { from, to, amount } = op
+            && amount % 2 == 0
+            && !self.client.is_multiple_of(4)
+        {
+            // The server commits such a pipeline together with its batch. The order of the keys
+            // avoids deadlocks.
+            let mut changes = [[from as i64, -amount], [to as i64, amount]];
+            changes.sort_unstable();
+            self.last_sql = "UPDATE accounts SET v = v + $2 WHERE k = $1";
+            client::parse(out, "", self.last_sql, &[]);
+            for change in changes {
+                let parameters = change.map(|number| Some(number.to_string().into())).into();
+                client::bind(out, client::BindRequest { parameters, ..Default::default() });
+                client::execute(out, "", 0);
+            }
+            client::sync(out);
         } else if op.is_multi_statement() {
             self.multi_statement = Some(start_multi_statement(self.client, op, self.options));
             self.encode_next_statement(out);
@@ -593,6 +609,11 @@ fn interpret_reply(op: Op, reply: &Reply, tight: Option<TightLimit>) -> Result<R
     match op {
         _ if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
         _ if op.is_ddl() => Ok(Response::Done { rows: 0 }),
+        Op::Transfer { .. } if reply.results.len() > 1 => {
+            let is_update = |end: &client::ResultEnd| matches!(end, client::ResultEnd::Complete(tag) if tag == "UPDATE 1");
+            let rows = reply.results.iter().filter(|result| is_update(&result.end)).count();
+            Ok(Response::Done { rows: rows as u64 })
+        }
         _ => {
             let tag = reply.tag().unwrap_or_default();
             let count = tag.rsplit(' ').next().and_then(|word| word.parse().ok());

@@ -201,7 +201,7 @@ create function transfer(payer int, payee int, amount int) returns int language 
     [[update account set v = v + amount where id = payee;;execute
         'update account set v = v + $1 where id = $2' using amount, payee]];
     return rest; end $$;
--- The statements of the next four functions can run as a batch.
+-- The statements of the next five routines can run as a batch.
 create function pay(payer int, payee int, amount int) returns int language plpgsql as $$
     declare rest int; begin
     update account set v = v - amount where id = payer returning v into rest;
@@ -219,6 +219,8 @@ create function quote(payer int, payee int, k int) returns text language plpgsql
 create function shift(a int, b int, k int) returns int language plpgsql as $$ declare seen int;
     begin update place set n = n - 1 where id = a; update place set n = n + 1 where id = b;
     select n into seen from place where id = k; return seen; end $$;
+create procedure slide(a int, b int) language plpgsql as $$ begin
+    update place set n = n - 1 where id = a; update place set n = n + 1 where id = b; end $$;
 create function compare(a int, b int) returns text language plpgsql as $$ declare x int; y int;
     begin select n into x from place where id = a; select n into y from place where id = b;
     return concat_ws(' ', x, y); end $$;

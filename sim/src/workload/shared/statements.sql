@@ -297,7 +297,7 @@ select pay($a, $b, $n)
 select quote($a, $b, $i)
 
 --: routines frequent place=$a place=$b
-select shift($a, $b, $f)
+[[select shift($a, $b, $f);;call slide($a, $b)]]
 
 --: routines frequent
 select compare($a, $b)
