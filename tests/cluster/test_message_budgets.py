@@ -20,6 +20,7 @@ def test_sharded_transactions_stay_within_their_budgets(monkeypatch):
                 continue
             _, messages, entries = server.measure(workload, 20 * cores.CLIENTS)
             print(f"{workload.title}: {messages:.2f} messages, {entries:.2f} log entries")
-            if messages > (workload.messages or messages) or entries > (workload.entries or entries):
+            counts = [(messages, workload.messages), (entries, workload.entries)]
+            if any(budget and count > budget for count, budget in counts):
                 exceeded.append(workload.title)
     assert not exceeded

@@ -61,10 +61,11 @@ pub struct Frames {
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
     pub has_committed: bool,
-    /// The OID of the routine whose call is all that an autocommit statement does, until it is called.
+    /// The OID of the routine whose call is all that an autocommit statement does, until it is
+    /// called.
     pub sole_call: Option<u32>,
-    /// Whether a batch has [committed](basalt_session::Transaction::has_committed_early) the statement,
-    /// so that only its result remains to be returned.
+    /// Whether a batch has [committed](basalt_session::Transaction::has_committed_early) the
+    /// statement, so that only its result remains to be returned.
     pub has_committed_early: bool,
     /// Whether a routine has done something that is possible only on the instance of its session.
     pub has_used_session: bool,

@@ -156,8 +156,8 @@ pub struct Transaction {
     /// Whether all writers prepare at the same time, even if the transaction is large. Each must then
     /// finish before the others give it up as in doubt, which also ends a deadlock over its tables.
     pub prepares_concurrently: Cell<bool>,
-    /// Whether a batch has committed all work of this transaction, under another ID. No statement may
-    /// follow, and a later error must not be reported as a rollback.
+    /// Whether a batch has committed all work of this transaction, under another ID. No statement
+    /// may follow, and a later error must not be reported as a rollback.
     pub has_committed_early: Cell<bool>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the

@@ -189,8 +189,8 @@ async fn run_procedural(
     called
 }
 
-/// Returns the OID of the function if `call` is an autocommit statement of the form `SELECT f(…)`, in
-/// which nothing can fail after the function has returned.
+/// Returns the OID of the function if `call` is an autocommit statement of the form `SELECT f(…)`,
+/// in which nothing can fail after the function has returned.
 fn sole_function_call(Call { prepared, context, .. }: &Call<'_>) -> Option<u32> {
     let Expr::Call { function, args } = prepared.sole_expression()? else { return None };
     let is_sole = context.transaction.is_none()

@@ -1,4 +1,5 @@
-//! The commit of a [batch](super::batch) that is a whole transaction, in the batch's own round trip.
+//! The commit of a [batch](super::batch) that is a whole transaction, in the batch's own round
+//! trip.
 //!
 //! Each share carries the request for a [final vote](crate::txn::commit::one_round):
 //!
@@ -6,15 +7,16 @@
 //!   separately   run A, B, C ─► prepare A, B, C ─► reply
 //!   together     run and prepare A, B, C ─► reply
 //! ```
-//! The transaction may have committed before its caller has seen a result, so nothing that the caller
-//! does afterward may be able to fail. A prepared share also cannot return to a savepoint. The batch
-//! therefore runs in a transaction of its own, and only if that of its session has done nothing. If a
-//! share meets a lock or an error, all are aborted, and the statements run one by one in the session's
-//! transaction.
+//! The transaction may have committed before its caller has seen a result, so nothing that the
+//! caller does afterward may be able to fail. A prepared share also cannot return to a savepoint.
+//! The batch therefore runs in a transaction of its own, and only if that of its session has done
+//! nothing. If a share meets a lock or an error, all are aborted, and the statements run one by one
+//! in the session's transaction.
 //!
-//! A share is a [forwarded write](crate::txn::commit::forwarded_write), whose ID has the number of the
-//! transaction. Its results are logged with the prepare and survive a lost response. It is never sent
-//! again in a later term, because the leader of an earlier one may have reported that it has no vote.
+//! A share is a [forwarded write](crate::txn::commit::forwarded_write), whose ID has the number of
+//! the transaction. Its results are logged with the prepare and survive a lost response. It is
+//! never sent again in a later term, because the leader of an earlier one may have reported that it
+//! has no vote.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +54,8 @@ struct VotedShare {
 
 wire_struct!(VotedShare { response, vote, committed });
 
-/// Returns the request for final votes if `batch`, which nothing follows in its transaction, can carry
-/// the commit.
+/// Returns the request for final votes if `batch`, which nothing follows in its transaction, can
+/// carry the commit.
 pub(super) fn offer(batch: &Batch<'_>) -> Option<OneRoundOffer> {
     let (state, transaction) = (&*batch.instance.borrow(), batch.transaction);
     let is_possible = batch.calls.len() <= EXECUTIONS_MAX

@@ -34,8 +34,8 @@ impl Instance {
         decoded.map_or_else(Vec::new, ShardEntry::flatten)
     }
 
-    /// Returns the steps that the entry at `index` of the replica set `group` logs. There are none if
-    /// that entry is absent or of another kind.
+    /// Returns the steps that the entry at `index` of the replica set `group` logs. There are none
+    /// if that entry is absent or of another kind.
     pub fn two_phase_steps(&self, group: GroupId, index: LogIndex) -> Vec<TwoPhaseStep> {
         let step = |entry| match entry {
             ShardEntry::Prepare { transaction, primary, final_vote: Some(vote), .. } => {

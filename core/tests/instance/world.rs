@@ -271,8 +271,8 @@ impl World {
         self.now = end;
     }
 
-    /// Lets `time` pass, and then gives each node one turn with all its inputs that are due, as if it
-    /// had been busy meanwhile.
+    /// Lets `time` pass, and then gives each node one turn with all its inputs that are due, as if
+    /// it had been busy meanwhile.
     pub fn run_busy(&mut self, time: Duration) {
         self.now += time.as_nanos() as u64;
         let mut due = BTreeMap::<usize, Vec<Event<Msg>>>::new();

@@ -610,7 +610,10 @@ fn interpret_reply(op: Op, reply: &Reply, tight: Option<TightLimit>) -> Result<R
         _ if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
         _ if op.is_ddl() => Ok(Response::Done { rows: 0 }),
         Op::Transfer { .. } if reply.results.len() > 1 => {
-            let is_update = |end: &client::ResultEnd| matches!(end, client::ResultEnd::Complete(tag) if tag == "UPDATE 1");
+            let is_update = |end: &client::ResultEnd| match end {
+                client::ResultEnd::Complete(tag) => tag == "UPDATE 1",
+                _ => false,
+            };
             let rows = reply.results.iter().filter(|result| is_update(&result.end)).count();
             Ok(Response::Done { rows: rows as u64 })
         }

@@ -595,8 +595,8 @@ impl Node {
         Ok(self.last_index())
     }
 
-    /// Returns the data of the entry at `index`, if that is the last one of this leader's log and has
-    /// not been in a [`Ready`] yet. No disk and no other member has seen such an entry.
+    /// Returns the data of the entry at `index`, if that is the last one of this leader's log and
+    /// has not been in a [`Ready`] yet. No disk and no other member has seen such an entry.
     pub fn unsent_last(&self, index: LogIndex) -> Option<&Bytes> {
         let last = self.raw.raft.raft_log.unstable.entries.last()?;
         let is_own = self.is_leader() && last.term == self.raw.raft.term;

@@ -13,9 +13,9 @@
 //!
 //! Only current plans join a group, because planning can fail, and must do so in its turn.
 //!
-//! A group can also carry the commit of its transaction, if the routine is certain to return after it.
-//! Its results must then need no conversion, and it must be followed by the end of the routine or by
-//! `RETURN` of a variable.
+//! A group can also carry the commit of its transaction, if the routine is certain to return after
+//! it. Its results must then need no conversion, and it must be followed by the end of the routine
+//! or by `RETURN` of a variable.
 
 use basalt_base::SqlResult;
 use basalt_exec::RowSink;
@@ -114,8 +114,8 @@ impl Interpreter<'_> {
         group
     }
 
-    /// Returns whether the routine is certain to return once `group`, the first of `statements`, has
-    /// succeeded.
+    /// Returns whether the routine is certain to return once `group`, the first of `statements`,
+    /// has succeeded.
     fn returns_after(&self, group: &[Bound], statements: &[Statement]) -> bool {
         let program = self.program;
         let needs_no_value = self.result_type == SqlType::Void || !program.outputs.is_empty();

@@ -32,8 +32,8 @@ pub(super) struct SharedEntry {
 }
 
 impl ShardReplica {
-    /// Like [`ShardReplica::append`], for a `Prepare` or an `End` of `rows` rows and no intents. The
-    /// returned index may be that of earlier steps.
+    /// Like [`ShardReplica::append`], for a `Prepare` or an `End` of `rows` rows and no intents.
+    /// The returned index may be that of earlier steps.
     pub(super) fn append_step(
         &mut self,
         now: Now,

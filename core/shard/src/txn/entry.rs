@@ -5,7 +5,8 @@
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
 //!                    210 fill · 211 feed · 212 format, which has no fields
-//!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps · 213 compressed fill
+//!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps ·
+//!                    213 compressed fill
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -243,8 +244,8 @@ fn read_steps(r: &mut Reader) -> CodecResult<Vec<ShardEntry>> {
 }
 
 impl ShardEntry {
-    /// Returns a `Steps` entry with the steps of the encoded `entry`, followed by the encoded `step`.
-    /// `entry` may itself be a single step. No step may have 64 kB.
+    /// Returns a `Steps` entry with the steps of the encoded `entry`, followed by the encoded
+    /// `step`. `entry` may itself be a single step. No step may have 64 kB.
     pub fn append_step(entry: &[u8], step: &[u8]) -> Bytes {
         let mut joined = Vec::with_capacity(entry.len() + step.len() + 6);
         if entry[1] == STEPS {

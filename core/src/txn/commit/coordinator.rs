@@ -186,8 +186,9 @@ pub async fn follow_votes(
     }
 }
 
-/// Runs the second phase of the commit, after a first one with the result `ready`. `primary` is `None`
-/// if the transaction has not written. Without a `deadline`, the phase gets the full timeout.
+/// Runs the second phase of the commit, after a first one with the result `ready`. `primary` is
+/// `None` if the transaction has not written. Without a `deadline`, the phase gets the full
+/// timeout.
 async fn decide(
     instance: &InstanceHandle,
     transaction: &Transaction,

@@ -212,7 +212,8 @@ pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> Respon
     respond_when_committed(instance, index, response).await
 }
 
-/// Ensures that a request that is still on its way to this leader cannot prepare the transaction `id`.
+/// Ensures that a request that is still on its way to this leader cannot prepare the transaction
+/// `id`.
 pub fn fence(state: &mut State, id: TransactionId) {
     state.transactions.close(id);
     if let Some(shard) = &mut state.replicas.shard
