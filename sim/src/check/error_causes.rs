@@ -54,6 +54,8 @@ use crate::workload::RequestRecord;
 use crate::workload::wire::{DEGRADED, STORE_FAILURE};
 use crate::workload::{DatabaseAction, Ending, Op, Step, TIMED_OUT, TightLimit};
 
+/// The message with which an instance refuses a login during its shutdown.
+const SHUTTING_DOWN: &str = "the database system is shutting down";
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
 /// The SQLSTATEs that result from cancellation, session termination or a session's own timeout. The
@@ -421,6 +423,10 @@ impl ErrorCauses {
                 return self.is_canceled(request, faults).then_some(Waiver::Interruption);
             }
             "08007" if request.op.is_some_and(is_query) || self.is_read_only(request) => false,
+            // An instance refuses logins as soon as it is told to stop, while it may still lead.
+            "57P03" if error.ends_with(SHUTTING_DOWN) => {
+                is_recent(self.disturbances.touched_until(&[request.node], during.until_ns))
+            }
             // A request waits for a leader, unless it is known that there is none.
             "57P03" if !is_slow => is_recent(self.unavailable_until(request, &participants)),
             // A caller waits for its response, unless something ends the call.
@@ -835,6 +841,18 @@ mod tests {
         assert!(accepts(&causes, &[canceled()]));
         assert!(accepts(&causes, &[failed(10, WRITE, "08007")]));
         assert!(!accepts(&causes, &[failed(10, Op::BankRead, "08007")]));
+    }
+
+    #[test]
+    fn refusal_during_a_shutdown_needs_a_fault_on_that_instance() {
+        let refusal = || [(5, WRITE, Outcome::Fail(format!("57P03 {SHUTTING_DOWN}")))];
+        for stopped in [0, 1] {
+            let mut causes = ErrorCauses::default();
+            let (kind, nodes, peers) = (FaultKind::ProcessStop, vec![stopped], Vec::new());
+            let stop = crate::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
+            causes.disturbances.faults_are_active(4 * SECOND_NS, [(&stop, None)].into_iter());
+            assert_eq!(accepts(&causes, &refusal()), stopped == 0);
+        }
     }
 
     #[test]
