@@ -12,7 +12,7 @@ pub enum Comparison {
     Exact,
     /// The order of the lines, unless the statement has an ORDER BY.
     Rows,
-    /// As for `Rows`, and the whole output of EXPLAIN, which depends on data placement.
+    /// As for `Rows`, and any plan that EXPLAIN prints, which depends on data placement.
     Results,
 }
 
@@ -23,11 +23,13 @@ impl Comparison {
             lines.sort_unstable();
             lines
         };
-        let has_order =
-            self == Comparison::Exact || statement.to_ascii_lowercase().contains("order by");
+        let words = statement.to_ascii_lowercase().split_whitespace().collect::<Vec<_>>().join(" ");
+        let has_order = self == Comparison::Exact || words.contains("order by");
+        let is_plan =
+            |output: &str| statement.starts_with("explain ") && !output.starts_with("ERROR");
         expected == got
             || (!has_order && sorted(expected) == sorted(got))
-            || (self == Comparison::Results && statement.starts_with("explain "))
+            || (self == Comparison::Results && is_plan(expected) && is_plan(got))
     }
 }
 
@@ -53,7 +55,12 @@ pub fn run(
     let mut lines = script.lines().zip(1..).peekable();
     while let Some((line, number)) = lines.next() {
         append(line);
-        let Some(first) = line.strip_prefix("> ") else { continue };
+        let Some(first) = line.strip_prefix("> ") else {
+            if line.trim_start().starts_with('>') {
+                transcript.mismatches.push(format!("{number}: a statement must start with \"> \""));
+            }
+            continue;
+        };
         let mut statement = first.to_owned();
         while let Some((more, _)) = lines.next_if(|(next, _)| next.starts_with(". ")) {
             append(more);
@@ -100,5 +107,23 @@ impl Transcript {
         let report: String =
             self.mismatches.iter().map(|text| format!("\n{name}:{text}\n")).collect();
         assert!(report.is_empty(), "{report}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn passes(script: &str, output: &str) -> bool {
+        run(script, Comparison::Results, &mut |_| output.to_owned()).mismatches.is_empty()
+    }
+
+    #[test]
+    fn tolerated_differences_hide_no_error_and_no_wrong_order() {
+        assert!(passes("> explain select\nResult", "Values"));
+        assert!(!passes("> explain select\nResult", "ERROR 42601"));
+        assert!(passes("> select\n1\n2", "2\n1"));
+        assert!(!passes("> select order\n. by 1\n1\n2", "2\n1"));
+        assert!(!passes(">select\n1", "1"));
     }
 }

@@ -8,9 +8,9 @@
 //! # options: exact
 //! ```
 //!
-//! A variant is a [`Target`], followed by the [`Modifiers`]. The tests of `merge.txt` are then named
-//! `merge::one`, `merge::three` and `merge::one+cold`. With `--rewrite`, the first variant of each
-//! selected script replaces the expected output that differs, and the others do not run.
+//! A variant is a [`Target`], followed by the [`Modifiers`]. If this script is `merge.txt`, its
+//! tests are `merge::one`, `merge::three` and `merge::one+cold`. With `--rewrite`, only the first
+//! variant of each selected script runs, and it replaces the expected output that differs.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
@@ -57,7 +57,7 @@ struct Modifiers {
     comparison: Option<Comparison>,
     /// `account`: the table of [`replica_sets`] is not dropped.
     keeps_account: bool,
-    /// `cold`: every table is cold, is flushed after each write, and has no cache. Plans may differ.
+    /// `cold`: tables are cold, uncached and flushed after each write. Plans may differ.
     is_cold: bool,
     /// `spill`: the operators of `executor` spill, or the transactions on cold tables do.
     spills: bool,
@@ -113,6 +113,10 @@ impl Variant {
                 }
             }
         }
+        let is_plain = target != Target::Executor && !modifiers.is_one_line;
+        if (modifiers.is_cold || modifiers.global_indexes.is_some()) && !is_plain {
+            return Err("`cold` and `global-indexes` need an instance and whole statements".into());
+        }
         Ok(Variant { target, modifiers })
     }
 
@@ -157,7 +161,8 @@ impl Variant {
             return run_on_executor(script, modifiers);
         }
         if modifiers.uses_routines {
-            return run_in_routines(script, [(); 3].map(|()| self.start()));
+            let comparison = modifiers.comparison.unwrap_or(Comparison::Results);
+            return run_in_routines(script, comparison, [(); 3].map(|()| self.start()));
         }
         let mut session = self.start();
         if modifiers.is_one_line {
@@ -198,7 +203,12 @@ fn main() -> ExitCode {
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
     let trials = paths.iter().flat_map(|path| trials(path, rewrites)).collect();
-    libtest_mimic::run(&Arguments::from_iter(arguments), trials).exit_code()
+    let conclusion = libtest_mimic::run(&Arguments::from_iter(arguments), trials);
+    if rewrites && conclusion.num_passed + conclusion.num_failed == 0 {
+        eprintln!("nothing was rewritten, because the filter selects no script's first variant");
+        return ExitCode::FAILURE;
+    }
+    conclusion.exit_code()
 }
 
 /// Returns the tests of the script at `path`. A script without variants has one test, which fails.
@@ -211,11 +221,17 @@ fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
         let variant = Variant::parse(variant_name, options.unwrap_or_default());
         let (path, script) = (path.to_owned(), script.clone());
         Trial::test(format!("{name}::{variant_name}"), move || {
-            let transcript = variant?.run(&script);
+            let variant = variant?;
+            check_layout(&script, &variant)?;
+            let transcript = variant.run(&script);
             if transcript.mismatches.is_empty() {
                 return Ok(());
             }
             if rewrites {
+                // The format cannot represent some outputs, such as those with a blank line.
+                if let Some(mismatch) = variant.run(&transcript.text).mismatches.first() {
+                    return Err(format!("the rewritten script would fail at {mismatch}").into());
+                }
                 return Ok(fs::write(&path, transcript.text)?);
             }
             let file = path.file_name().unwrap().display();
@@ -225,6 +241,19 @@ fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
     };
     let count = if rewrites { 1 } else { usize::MAX };
     variants.unwrap_or("none").split(' ').take(count).map(trial).collect()
+}
+
+/// Fails if `script` would check less than its author has meant it to.
+fn check_layout(script: &str, variant: &Variant) -> Result<(), &'static str> {
+    let is_header = |line: &str| line.starts_with("# variants:") || line.starts_with("# options:");
+    if script.lines().skip(2).any(is_header) {
+        return Err("the variants and options must be in the first two lines");
+    }
+    let is_statement = |line: &str| match variant.modifiers.is_one_line {
+        true => !line.starts_with('#'),
+        false => line.starts_with("> "),
+    };
+    if script.lines().any(is_statement) { Ok(()) } else { Err("the script has no statement") }
 }
 
 /// Returns a session on an instance that forwards its statements to the home of the database.
@@ -311,10 +340,10 @@ fn one_line_result(session: &mut Session, line: &str) -> String {
 /// Runs `script` in three clusters. In two of them, its statements are inside `EXECUTE` in `DO`
 /// blocks, and must report the same errors. One of those runs the queries directly, to compare the
 /// rows.
-fn run_in_routines(script: &str, sessions: [Session; 3]) -> Transcript {
+fn run_in_routines(script: &str, comparison: Comparison, sessions: [Session; 3]) -> Transcript {
     let [mut direct, mut without_queries, mut with_queries] = sessions;
     let error = |output: &str| output.strip_prefix("ERROR ").map(|rest| rest[..5].to_owned());
-    basalt_base::golden::run(script, Comparison::Results, &mut |statement| {
+    basalt_base::golden::run(script, comparison, &mut |statement| {
         let (expected, is_wrapped) = (direct.run(statement), may_run_in_routine(statement));
         let block = format!("do $block$ begin execute $sql${statement}\n$sql$; end $block$");
         let wrapped = if is_wrapped { &block } else { statement };
