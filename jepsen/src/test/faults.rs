@@ -16,6 +16,18 @@ use super::disks;
 const REBALANCE_BURST: Duration = Duration::from_millis(150);
 const REBALANCE_PERIODS: u32 = 30;
 
+/// The text that precedes the reason in the description of a fault that was not injected.
+const SKIPPED: &str = " (skipped: ";
+
+/// Returns a failure if faults were scheduled in `episodes`, but none could be injected.
+pub fn check_injected(episodes: &[Episode]) -> Result<(), String> {
+    let is_skipped = |episode: &Episode| episode.description.contains(SKIPPED);
+    if !episodes.is_empty() && episodes.iter().all(is_skipped) {
+        return Err("none of the scheduled faults could be injected".to_owned());
+    }
+    Ok(())
+}
+
 /// Injects and heals each fault in `episodes` on `cluster` at its scheduled time, and returns once
 /// the clock of `run` reaches `length`. If a fault cannot be injected, the reason is appended to
 /// its episode's description.
@@ -37,7 +49,7 @@ pub async fn run_schedule(
         let ends = at(episode.ends);
         if let Err(reason) = inject(&episode.fault, cluster, ends).await {
             eprintln!("           skipped: {reason}");
-            episode.description += &format!(" (skipped: {reason})");
+            episode.description += &format!("{SKIPPED}{reason})");
         }
         sleep_until(ends).await;
         if let Err(error) = cluster.heal() {

@@ -302,6 +302,7 @@ async fn run_once(
     }
     let (history, errors) = run.take_history();
     episodes.retain(|episode| episode.begins < length);
+    failures.extend(faults::check_injected(&episodes).err());
     Ok(Report {
         workload: arguments.workload,
         isolation: arguments.isolation,
