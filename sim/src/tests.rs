@@ -122,7 +122,7 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     }
 }
 
-/// In this shrunk plan, an instance learns to delegate a query that a locking cursor then opens.
+/// Runs a shrunk plan in which an instance learns to delegate a query that a cursor then opens.
 #[test]
 fn cursor_of_a_delegated_query_is_opened_by_its_session() {
     let plan: Plan = serde_json::from_str(include_str!("plans/delegated_cursor.json")).unwrap();

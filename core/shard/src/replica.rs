@@ -56,7 +56,6 @@ use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseR
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
-use shared_entry::SharedEntry;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
@@ -240,6 +239,14 @@ impl UncommittedEntries {
             self.bytes -= bytes;
         }
     }
+}
+
+/// The last entry with steps that this leader has proposed in its term.
+#[derive(Clone, Copy, Debug, Default)]
+struct SharedEntry {
+    index: LogIndex,
+    /// The number of rows that its steps prepare or end. A follower applies them in one turn.
+    rows: usize,
 }
 
 impl std::fmt::Debug for ShardReplica {

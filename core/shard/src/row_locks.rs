@@ -414,8 +414,9 @@ impl RowLocks {
         })
     }
 
-    /// Returns the request with which to wait for a lock that has another key than `request`, and
-    /// keeps `transaction` from taking it because one of the two is escalated.
+    /// Returns a request for the lock that blocks `request` because of escalation: a row lock in the
+    /// requested bucket, or the bucket lock that covers the requested row. Returns `None` if no such
+    /// lock blocks `transaction`.
     #[inline]
     fn bucket_conflict(
         &self,

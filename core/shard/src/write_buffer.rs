@@ -9,7 +9,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
-use basalt_exec::RowOrder;
+use basalt_exec::{Rank, RankedWrite, RowOrder};
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, VisibleVersion};
@@ -18,7 +18,14 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
-use crate::feed::{HIDDEN_RANK, hidden_order};
+/// The rank of the updates that only store an index expression. Logical decoding omits them, but
+/// backups and live copies do not. No statement has enough changes to reach this number.
+pub const HIDDEN_RANK: Rank = Rank { number: u32::MAX, is_move: false };
+
+/// Returns the order of a write with [`HIDDEN_RANK`]. If one write of a statement has it, all do.
+pub fn hidden_order() -> RowOrder {
+    RowOrder::Ranked(Box::new(RankedWrite { last: HIDDEN_RANK, earlier: Vec::new() }))
+}
 
 /// The number of low bits of a buffered write's timestamp that hold its batch number within the
 /// statement. The high bits hold the statement number.

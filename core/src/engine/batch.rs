@@ -32,10 +32,10 @@ use basalt_session::{
     SessionSequences, Transaction,
 };
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::txn::receipts::WriteId;
+use basalt_shard::txn::receipts::{Receipt, WriteId};
 use basalt_types::Datum;
+use bytes::Bytes;
 
-use super::batch_commit;
 use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::steps::{as_notices, statement_of};
 use crate::message::{
@@ -56,7 +56,9 @@ use crate::rpc::client::call_leader_once;
 use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::commit::{self, coordinator, definitions};
+use crate::txn::commit::forwarded_write::LOGGED_BYTES_MAX;
+use crate::txn::commit::{self, coordinator, definitions, participant};
+use crate::txn::history::needs_several_entries;
 use crate::txn::reads::read_age::publish_local_reads;
 use crate::txn::reads::ring_reads::reads_ring_only;
 use crate::wait::{self, respond_when_committed, unless_interrupted};
@@ -73,6 +75,17 @@ pub(super) struct BatchResponse {
     error: Option<SqlError>,
     sequences: SessionSequences,
 }
+
+/// A leader's response to a share with a prepare, all of whose executions have succeeded.
+pub(super) struct VotedShare {
+    pub response: BatchResponse,
+    /// The encoded response to the prepare. It is `None` in the copy that is logged.
+    pub vote: Option<Bytes>,
+    /// A log index that is committed, for the ID of the sender's next write.
+    pub committed: LogIndex,
+}
+
+wire_struct!(VotedShare { response, vote, committed });
 
 pub(super) struct ExecutionResult {
     /// The [command tag](CommandTag::to_wire).
@@ -123,53 +136,56 @@ pub(super) struct Batch<'a> {
     is_speculative: bool,
 }
 
-/// Implements [`RoutineEngine::run_batch`](basalt_routine::RoutineEngine::run_batch).
-pub async fn execute(
-    instance: &InstanceHandle,
-    context: &SessionContext,
-    statements: &[BoundStatement],
-    is_last: bool,
-    interrupt: &Interrupt,
-) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
-    let Some(transaction) = context.transaction.as_deref() else { return Ok(Some(Vec::new())) };
-    let (calls, is_speculative) = (Vec::new(), false);
-    let mut batch = Batch { instance, context, transaction, interrupt, calls, is_speculative };
-    let shares = batch.divide(statements).await;
-    if batch.calls.len() < 2 || shares.keys().all(|group| instance.borrow().serves_group(*group)) {
-        return Ok(Some(Vec::new()));
-    }
-    if is_last
-        && batch.calls.len() == statements.len()
-        && let Some(offer) = batch_commit::offer(&batch)
-    {
-        return wait::boxed(|| batch_commit::commit(&batch, shares, offer)).await;
-    }
-    commit::wait_for_rollback(instance, transaction.id()).await;
-    // One statement that writes ends the use of the snapshot for all of them.
-    let calls = || batch.calls.iter().map(|(_, call)| call.prepared);
-    if let Some(prepared) = calls().find(|prepared| !is_read_only(prepared)).or(calls().next()) {
-        choose_snapshot(&instance.borrow().replicas, context, prepared);
-    }
-    let completed = transaction.completed_statements();
-    transaction.begin_statement();
-    transaction.next_attempt();
-    transaction.begin_reads();
-    match batch.run(shares).await {
-        Ok(Some(results)) => Ok(Some(results)),
-        ended => {
-            basalt_runtime::sometimes!("batch: undone");
-            transaction.roll_back_to(completed);
-            transaction.restart_statement();
-            commit::rollback_to_savepoint(instance, transaction);
-            transaction.forget_unused_participants();
-            interrupt.check().and(ended)
+impl<'a> Batch<'a> {
+    /// Creates a batch without executions.
+    pub fn new(
+        instance: &'a InstanceHandle,
+        context: &'a SessionContext,
+        transaction: &'a Transaction,
+        interrupt: &'a Interrupt,
+    ) -> Batch<'a> {
+        Batch {
+            instance,
+            context,
+            transaction,
+            interrupt,
+            calls: Vec::new(),
+            is_speculative: false,
         }
     }
-}
 
-impl<'a> Batch<'a> {
+    /// Runs the `shares` in the session's transaction. Returns `None` if they have been undone.
+    pub async fn run_in_transaction(
+        &self,
+        shares: BTreeMap<GroupId, Share>,
+    ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
+        let Batch { instance, context, transaction, interrupt, .. } = *self;
+        commit::wait_for_rollback(instance, transaction.id()).await;
+        // One statement that writes ends the use of the snapshot for all of them.
+        let calls = || self.calls.iter().map(|(_, call)| call.prepared);
+        if let Some(prepared) = calls().find(|prepared| !is_read_only(prepared)).or(calls().next())
+        {
+            choose_snapshot(&instance.borrow().replicas, context, prepared);
+        }
+        let completed = transaction.completed_statements();
+        transaction.begin_statement();
+        transaction.next_attempt();
+        transaction.begin_reads();
+        match self.run(shares).await {
+            Ok(Some(results)) => Ok(Some(results)),
+            ended => {
+                basalt_runtime::sometimes!("batch: undone");
+                transaction.roll_back_to(completed);
+                transaction.restart_statement();
+                commit::rollback_to_savepoint(instance, transaction);
+                transaction.forget_unused_participants();
+                interrupt.check().and(ended)
+            }
+        }
+    }
+
     /// Adds `statements` up to the first that cannot join the batch, and returns the requests.
-    async fn divide(&mut self, statements: &'a [BoundStatement]) -> BTreeMap<GroupId, Share> {
+    pub async fn divide(&mut self, statements: &'a [BoundStatement]) -> BTreeMap<GroupId, Share> {
         let (mut shares, mut plans) = (BTreeMap::<_, Share>::new(), BTreeMap::new());
         let (mut is_repeatable, mut text_bytes) = (true, 0);
         for (position, BoundStatement { prepared, params }) in (0..).zip(statements) {
@@ -399,7 +415,7 @@ pub async fn serve(
             ResponseKind::Failed(transaction_lost())
         }
         Ok((response, _)) if share.prepare.is_some() => {
-            wait::boxed(|| batch_commit::vote(instance, share, response, write_id, interrupt)).await
+            wait::boxed(|| vote(instance, share, response, write_id, interrupt)).await
         }
         Ok((response, index)) => {
             let response = ResponseKind::Payload(format::encode(&response));
@@ -407,6 +423,40 @@ pub async fn serve(
         }
         Err(error) => ResponseKind::Failed(error),
     }
+}
+
+/// Prepares the transaction of `share`, which has just run on this leader with `response`.
+async fn vote(
+    instance: &InstanceHandle,
+    share: &ForwardedBatch,
+    response: BatchResponse,
+    write_id: Option<WriteId>,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let request = share.prepare.as_deref().zip(write_id).filter(|(prepare, id)| {
+        id.attempt == prepare.transaction.id
+            && response.results.len() == share.executions.len()
+            && !needs_several_entries(&instance.borrow(), id.attempt)
+    });
+    let Some((BatchPrepare { transaction, primary, offer }, id)) = request else {
+        return ResponseKind::Failed(transaction_lost());
+    };
+    let mut voted = VotedShare { response, vote: None, committed: id.after };
+    let results = format::encode(&voted);
+    // Without a final vote, a coordinator that has lost the results can still abort.
+    let (offer, logged) = match results.len() <= LOGGED_BYTES_MAX {
+        true => (Some(offer), ResponseKind::Payload(results)),
+        false => (None, ResponseKind::Failed(transaction_lost())),
+    };
+    let receipt = &Receipt { id, response: logged.encode() };
+    let vote =
+        participant::prepare(instance, *transaction, *primary, offer, Some(receipt), interrupt)
+            .await;
+    if let Some(shard) = &instance.borrow().replicas.shard {
+        voted.committed = shard.group.committed();
+    }
+    voted.vote = Some(vote.encode());
+    ResponseKind::Payload(format::encode(&voted))
 }
 
 /// Returns the response to `request`, whose executions are `share`, and the log index that must commit

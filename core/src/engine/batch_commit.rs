@@ -20,39 +20,24 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{CatalogVersion, GroupId, LogIndex, SqlResult, SqlState, format, wire_struct};
+use basalt_base::{CatalogVersion, GroupId, SqlResult, SqlState, format};
 use basalt_cluster::draft::concurrent_change;
 use basalt_session::{BatchResult, Interrupt, Transaction, result_not_sent};
-use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::entry::PREPARE_RECEIPTS_SINCE;
-use basalt_shard::txn::receipts::{Receipt, WriteId};
-use bytes::Bytes;
+use basalt_shard::txn::receipts::WriteId;
 
-use super::batch::{Batch, BatchResponse, Share, may_write};
+use super::batch::{Batch, BatchResponse, Share, VotedShare, may_write};
 use crate::errors::outcome_unknown;
-use crate::message::{BatchPrepare, ForwardedBatch, ForwardedRequest, RequestKind, ResponseKind};
-use crate::state::{InstanceHandle, State};
+use crate::message::{BatchPrepare, ForwardedRequest, RequestKind, ResponseKind};
+use crate::state::State;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::commit::forwarded_write::{self, LOGGED_BYTES_MAX};
-use crate::txn::commit::{coordinator, forget, one_round, participant};
-use crate::txn::history::needs_several_entries;
+use crate::txn::commit::{coordinator, forget, forwarded_write, one_round};
 use crate::txn::message::OneRoundOffer;
 use crate::wait;
 
 /// The maximum number of executions. More would rarely have results that fit in the log.
 const EXECUTIONS_MAX: usize = 64;
-
-/// A leader's response to a share with a prepare, all of whose executions have succeeded.
-struct VotedShare {
-    response: BatchResponse,
-    /// The encoded response to the prepare. It is `None` in the copy that is logged.
-    vote: Option<Bytes>,
-    /// A log index that is committed, for the ID of the sender's next write.
-    committed: LogIndex,
-}
-
-wire_struct!(VotedShare { response, vote, committed });
 
 /// Returns the request for final votes if `batch`, which nothing follows in its transaction, can
 /// carry the commit.
@@ -176,8 +161,9 @@ fn add_prepares(
     shares.into_iter().map(request).collect()
 }
 
-/// Sends `share` to the leader of its replica set as the write `id`. Returns its vote, and its response if
-/// that is known, which it can be even if the vote is not.
+/// Sends `share` to the leader of its replica set as the write `id`. Returns the leader's vote, and
+/// the results of the statements or `None` if they are unknown. The results can be known without the
+/// vote, because the log stores only the results.
 async fn send(
     batch: &Batch<'_>,
     id: WriteId,
@@ -208,38 +194,4 @@ async fn send(
     *position = (id.term, committed).max(*position);
     let vote = vote.and_then(|vote| ResponseKind::decode(vote).ok());
     (vote.map_or(RpcOutcome::Unknown, RpcOutcome::Response), Some(response))
-}
-
-/// Prepares the transaction of `share`, which has just run on this leader with `response`.
-pub(super) async fn vote(
-    instance: &InstanceHandle,
-    share: &ForwardedBatch,
-    response: BatchResponse,
-    write_id: Option<WriteId>,
-    interrupt: &Interrupt,
-) -> ResponseKind {
-    let request = share.prepare.as_deref().zip(write_id).filter(|(prepare, id)| {
-        id.attempt == prepare.transaction.id
-            && response.results.len() == share.executions.len()
-            && !needs_several_entries(&instance.borrow(), id.attempt)
-    });
-    let Some((BatchPrepare { transaction, primary, offer }, id)) = request else {
-        return ResponseKind::Failed(transaction_lost());
-    };
-    let mut voted = VotedShare { response, vote: None, committed: id.after };
-    let results = format::encode(&voted);
-    // Without a final vote, a coordinator that has lost the results can still abort.
-    let (offer, logged) = match results.len() <= LOGGED_BYTES_MAX {
-        true => (Some(offer), ResponseKind::Payload(results)),
-        false => (None, ResponseKind::Failed(transaction_lost())),
-    };
-    let receipt = &Receipt { id, response: logged.encode() };
-    let vote =
-        participant::prepare(instance, *transaction, *primary, offer, Some(receipt), interrupt)
-            .await;
-    if let Some(shard) = &instance.borrow().replicas.shard {
-        voted.committed = shard.group.committed();
-    }
-    voted.vote = Some(vote.encode());
-    ResponseKind::Payload(format::encode(&voted))
 }

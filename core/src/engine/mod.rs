@@ -22,6 +22,7 @@ pub mod plugins;
 mod preparation;
 pub mod route_feedback;
 mod routines;
+mod run_batch;
 pub mod steps;
 pub mod subscriptions;
 
@@ -554,7 +555,7 @@ impl Engine for InstanceEngine {
         interrupt: &Interrupt,
     ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
         let results =
-            boxed(|| batch::execute(&self.instance, context, statements, is_last, interrupt));
+            boxed(|| run_batch::execute(&self.instance, context, statements, is_last, interrupt));
         results.await.map(Option::unwrap_or_default)
     }
 

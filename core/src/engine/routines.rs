@@ -22,7 +22,7 @@ use basalt_runtime::{Completion, Mono, Rng, Spawner};
 use basalt_session::{BatchResult, BoundStatement, Call, Interrupt, SessionContext};
 use basalt_types::Datum;
 
-use super::{InstanceEngine, batch};
+use super::{InstanceEngine, run_batch};
 use crate::errors::{no_leader, starting};
 use crate::fiber::{FIBERS_MAX, yield_turn};
 use crate::message::{RequestKind, ResponseKind};
@@ -97,7 +97,7 @@ impl RoutineEngine for InstanceEngine {
         is_last: bool,
         interrupt: &'a Interrupt,
     ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>> {
-        Box::pin(batch::execute(&self.instance, context, statements, is_last, interrupt))
+        Box::pin(run_batch::execute(&self.instance, context, statements, is_last, interrupt))
     }
 
     fn owns(&self, bucket: BucketId) -> bool {

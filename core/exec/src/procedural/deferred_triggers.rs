@@ -17,7 +17,7 @@ use basalt_plan::procedural::RowChange;
 use basalt_types::Datum;
 use basalt_types::schema::{Deferral, TableRef};
 
-use super::DeferredTrigger;
+use super::interface::DeferredTrigger;
 use crate::spill::row_store::RowStore;
 use crate::write::change_list::split_change;
 use crate::{ConstraintModes, Memory};
@@ -170,7 +170,8 @@ impl DeferredTriggers {
         let Some((Datum::Int8(number), values)) = row.split_last() else {
             unreachable!("an invocation ends with its run");
         };
-        // A run that has taken the number of a rolled-back one starts after all rows of that.
+        // A new run can reuse the number of a rolled-back run. It starts after all rows of the old
+        // run, so comparing `position` with `next` skips the old rows.
         let number = *number as usize;
         let run = self.runs.get_mut(number).filter(|run| run.next <= position && run.is_due(modes));
         let Some(run) = run else { return Poll::Ready(Ok(None)) };

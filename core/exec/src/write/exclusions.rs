@@ -5,6 +5,7 @@
 //! the queue of constraint triggers, which checks it again at once or at commit. Its values stay
 //! locked, so a row that passes needs no further check.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use basalt_base::SqlResult;
@@ -15,7 +16,7 @@ use basalt_types::Datum;
 use basalt_types::schema::{Deferral, IndexDef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 
-use super::triggers::TriggerQueue;
+use super::change_list::ChangeList;
 use crate::ExecContext;
 use crate::memory::row_bytes;
 use crate::operator::Row;
@@ -24,26 +25,28 @@ use crate::procedural::DeferredTrigger;
 /// The size in bytes of the rows that are locked and searched for together.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// Enforces the constraints for the changes in `queue` that are not yet checked. They are written.
-pub fn enforce(queue: &mut TriggerQueue, context: &ExecContext<'_>) -> SqlResult<()> {
-    for group in &mut queue.groups {
-        let first = std::mem::replace(&mut group.checked_changes, group.changes.len());
-        for plan in &group.table.exclusions {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
-            for at in first..group.checked_changes {
-                context.sql_runner()?.charge(1)?;
-                if let Some(row) = row_to_check(plan, &group.changes.get(at, context)?) {
-                    bytes += row_bytes(&row);
-                    rows.push(row);
-                }
-                if bytes >= BATCH_BYTES {
-                    enforce_one(&group.table, plan, std::mem::take(&mut rows), context)?;
-                    bytes = 0;
-                }
+/// Enforces the constraints of `table` for its `changes` at the positions `unchecked`. They are written.
+pub fn enforce(
+    table: &ChangedTable,
+    changes: &ChangeList,
+    unchecked: Range<usize>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
+    for plan in &table.exclusions {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for at in unchecked.clone() {
+            context.sql_runner()?.charge(1)?;
+            if let Some(row) = row_to_check(plan, &changes.get(at, context)?) {
+                bytes += row_bytes(&row);
+                rows.push(row);
             }
-            if !rows.is_empty() {
-                enforce_one(&group.table, plan, rows, context)?;
+            if bytes >= BATCH_BYTES {
+                enforce_one(table, plan, std::mem::take(&mut rows), context)?;
+                bytes = 0;
             }
+        }
+        if !rows.is_empty() {
+            enforce_one(table, plan, rows, context)?;
         }
     }
     Ok(())

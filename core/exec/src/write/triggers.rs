@@ -318,6 +318,16 @@ impl TriggerQueue {
         self.fire_while(|_, _| due.next().is_some(), context)
     }
 
+    /// Enforces the [exclusion constraints](exclusions) for the changes that are not yet checked.
+    pub(super) fn enforce_exclusions(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        for group in &mut self.groups {
+            let end = group.changes.len();
+            let first = std::mem::replace(&mut group.checked_changes, end);
+            exclusions::enforce(&group.table, &group.changes, first..end, context)?;
+        }
+        Ok(())
+    }
+
     /// Fires the queued `AFTER` triggers.
     pub fn fire_queued(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         self.fire_while(|_, _| true, context)
@@ -350,7 +360,7 @@ impl TriggerQueue {
             }
             if std::mem::take(&mut is_first) {
                 // No `AFTER` trigger may see or repair a row that violates an exclusion constraint.
-                exclusions::enforce(self, context)?;
+                self.enforce_exclusions(context)?;
             }
             self.fire(queued, context)?;
         }

@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 
 use basalt_base::{SqlError, SqlResult, TableId, wire_struct};
-use basalt_exec::{Rank, RankedWrite, RowOrder};
+use basalt_exec::{Rank, RowOrder};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -25,15 +25,6 @@ use crate::write_buffer::{WriteBuffer, size_of_write};
 
 /// The size in bytes at which a history makes the rest of the writes go to another entry.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
-
-/// The rank of the updates that only store an index expression. Logical decoding omits them, but
-/// backups and live copies do not. No statement has enough changes to reach this number.
-pub const HIDDEN_RANK: Rank = Rank { number: u32::MAX, is_move: false };
-
-/// Returns the order of a write with [`HIDDEN_RANK`]. If one write of a statement has it, all do.
-pub fn hidden_order() -> RowOrder {
-    RowOrder::Ranked(Box::new(RankedWrite { last: HIDDEN_RANK, earlier: Vec::new() }))
-}
 
 /// The change that has produced a row version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -25,10 +25,8 @@ mod log;
 mod record;
 mod replaced_rows;
 
-pub use history::{
-    CommitContext, EntryBuilder, HIDDEN_RANK, LoggedWrites, Origin, RowVersion, WriteHistory,
-    hidden_order,
-};
+pub use crate::write_buffer::{HIDDEN_RANK, hidden_order};
+pub use history::{CommitContext, EntryBuilder, LoggedWrites, Origin, RowVersion, WriteHistory};
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
 pub use record::{ChangePosition, FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
 pub use replaced_rows::ReplacedRowReads;

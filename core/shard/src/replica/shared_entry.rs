@@ -16,20 +16,12 @@ use basalt_consensus::raft::ProposeError;
 use basalt_runtime::{Now, WorkKind};
 use bytes::Bytes;
 
-use super::{ShardReplica, TURN_ROWS};
+use super::{ShardReplica, SharedEntry, TURN_ROWS};
 use crate::txn::ShardEntry;
 use crate::txn::entry::STEPS_SINCE;
 
 /// The size in bytes above which steps are not joined, because each addition copies the entry.
 const SHARED_BYTES_MAX: usize = 8 << 10;
-
-/// The last entry with steps that this leader has proposed in its term.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SharedEntry {
-    index: LogIndex,
-    /// The number of rows that its steps prepare or end. A follower applies them in one turn.
-    rows: usize,
-}
 
 impl ShardReplica {
     /// Like [`ShardReplica::append`], for a `Prepare` or an `End` of `rows` rows and no intents.

@@ -245,7 +245,7 @@ fn read_steps(r: &mut Reader) -> CodecResult<Vec<ShardEntry>> {
 
 impl ShardEntry {
     /// Returns a `Steps` entry with the steps of the encoded `entry`, followed by the encoded
-    /// `step`. `entry` may itself be a single step. No step may have 64 kB.
+    /// `step`. `entry` may itself be a single step. Each step must be shorter than 65,536 bytes.
     pub fn append_step(entry: &[u8], step: &[u8]) -> Bytes {
         let mut joined = Vec::with_capacity(entry.len() + step.len() + 6);
         if entry[1] == STEPS {

@@ -13,7 +13,7 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
 
 pub use checks::KeyTaskExec;
 
-use super::{StatementWrites, exclusions};
+use super::StatementWrites;
 use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::procedural::part_rows::PartRows;
@@ -50,7 +50,7 @@ impl<'p> FinalStages<'p> {
             ready!(self.enforce_foreign_keys(plan, writes, context))?;
         }
         if !writes.events.is_empty() {
-            exclusions::enforce(&mut writes.events.triggers, context)?;
+            writes.events.triggers.enforce_exclusions(context)?;
             writes.events.triggers.fire_queued(context)?;
         }
         Poll::Ready(Ok(()))

@@ -14,7 +14,7 @@ use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 
 use super::parents::{ForeignKey, are_equal, key_values};
-use super::spilled_work::SpilledWork;
+use super::spilled_work::{Removal, SpilledWork, removed_key_bytes};
 use super::values::{KeyTypes, Side};
 use crate::ExecContext;
 use crate::memory::row_bytes;
@@ -54,15 +54,6 @@ struct EarlierWork {
     /// Whether an earlier command of the statement can have written the child.
     has_command: bool,
     has_pending_check: bool,
-}
-
-/// The parent keys of one foreign key that a finished command has either deleted or updated.
-pub(super) struct Removal {
-    pub key: usize,
-    pub command: usize,
-    /// The first key is kept apart, because a map would take ten times its memory.
-    pub first: (Vec<u8>, RemovedKey),
-    pub others: RemovedKeys,
 }
 
 impl Removal {
@@ -464,11 +455,6 @@ impl KeyState {
         keys.insert(encoded, removed);
         Ok(())
     }
-}
-
-/// Returns the memory in bytes of an entry of [`RemovedKeys`].
-pub(super) fn removed_key_bytes(encoded: &[u8], removed: &RemovedKey) -> usize {
-    encoded.len() + row_bytes(&removed.values) + removed.new_values.as_deref().map_or(0, row_bytes)
 }
 
 /// Also tells 2.0 from 2.00, because PostgreSQL runs the referential action for such a change.

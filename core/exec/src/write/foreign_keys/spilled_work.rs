@@ -9,10 +9,24 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlResult, Wire};
 use basalt_plan::foreign_key::{NewReference, RemovedKey, RemovedKeys};
 
-use super::queue::{Removal, removed_key_bytes};
 use crate::ExecContext;
+use crate::memory::row_bytes;
 use crate::remote::prefetch;
 use crate::spill::record_queue::RecordQueue;
+
+/// The parent keys of one foreign key that a finished command has either deleted or updated.
+pub(super) struct Removal {
+    pub key: usize,
+    pub command: usize,
+    /// The first key is kept apart, because a map would take ten times its memory.
+    pub first: (Vec<u8>, RemovedKey),
+    pub others: RemovedKeys,
+}
+
+/// Returns the memory in bytes of an entry of [`RemovedKeys`].
+pub(super) fn removed_key_bytes(encoded: &[u8], removed: &RemovedKey) -> usize {
+    encoded.len() + row_bytes(&removed.values) + removed.new_values.as_deref().map_or(0, row_bytes)
+}
 
 /// The spilled part of a [`KeyQueue`](super::KeyQueue).
 #[derive(Default)]
