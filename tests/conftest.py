@@ -24,7 +24,7 @@ def pytest_addoption(parser):
         "--require",
         default="",
         metavar="PROGRAM,...",
-        help="fail instead of skipping when one of these programs is missing; 'all' means any",
+        help="fail instead of skipping when one of these programs is missing; 'all' fails any skip",
     )
     add(
         "--placement",
@@ -47,6 +47,16 @@ def pytest_addoption(parser):
     add("--memory-mib", type=int, default=256, help="server memory limit in the memory tests")
     add("--soak-seconds", type=int, default=30, help="duration of the faults in test_combined.py")
     add("--screenshots", metavar="DIRECTORY", help="save screenshots of the web page")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Turns every skip into a failure under `--require=all`."""
+    report = yield
+    is_required = "all" in item.config.getoption("require").split(",")
+    if is_required and report.skipped and not hasattr(report, "wasxfail"):
+        report.outcome, report.longrepr = "failed", f"{report.longrepr[2]} (--require=all)"
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)

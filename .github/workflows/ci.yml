@@ -25,7 +25,8 @@ jobs:
       - run: |
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
           rustup default 1.95.0
-      - run: bash .ci/run
+      # Some tests act as another user.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
 
   oldest-rust:
     runs-on: ubuntu-latest

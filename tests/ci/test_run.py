@@ -1,12 +1,13 @@
-"""Checks that `.ci/run` fails if any of its checks does.
+"""Checks that `.ci/run` and `.ci/nightly` fail if any of their checks does.
 
-The script runs in an empty tree, in which each program is a stand-in that records its command line
+Each script runs in an empty tree, in which each program is a stand-in that records its command line
 and fails if the test asks for it.
 """
 
 import os
 import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -19,37 +20,59 @@ echo "$command" >> "$CALLS"
 [ "$command" != "$PLANTED" ] || echo "$OUTPUT"
 """
 IN_TREE = "tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
-ON_PATH = "cargo psql initdb pgbench node npm curl openssl valgrind age systemd-analyze"
+ON_PATH = """cargo psql initdb pgbench node npm curl openssl valgrind age systemd-analyze
+    slapd chromium promtool git faketime strace"""
+# The start of each command that a script must run.
+CHECKS = {
+    "run": [
+        "cargo fmt --all --check",
+        "cargo test --locked",
+        "cargo clippy --workspace",
+        "cargo clippy --locked -p basalt-server",
+        "cargo package",
+        "basalt-sim mutants",
+        "basalt-sim sweep",
+        "basalt-sim run",
+        "basalt-sim scale",
+        "pytest tests/clients",
+        "pytest tests/apps",
+        "pytest tests/cluster",
+        "pytest tests/docs tests/ci",
+        "basalt-jepsen test",
+    ],
+    "nightly": ["pytest -m optional --require=all", "basalt-jepsen test"],
+}
 
 
 @pytest.fixture
 def run_ci(tmp_path):
     """Returns a function that runs the script, and returns its exit status and its commands."""
-    (tmp_path / ".ci").mkdir()
-    shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     for name in IN_TREE.split() + [f"bin/{name}" for name in ON_PATH.split()]:
         path = tmp_path / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(STAND_IN)
         path.chmod(0o755)
 
-    def run(planted="", output=""):
+    def run(planted="", output="", script="run"):
         calls = tmp_path / "calls"
         calls.write_text("")
         variables = {"CALLS": str(calls), "PLANTED": planted, "OUTPUT": output}
         variables["PATH"] = f"{tmp_path / 'bin'}:{os.environ['PATH']}"
-        result = subprocess.run(["bash", tmp_path / ".ci/run"], env=variables, capture_output=True)
+        command = ["bash", tmp_path / ".ci" / script]
+        result = subprocess.run(command, env=variables, capture_output=True)
         return result.returncode, calls.read_text().splitlines()
 
     return run
 
 
-def test_a_failure_of_any_command_fails_the_run(run_ci):
-    status, commands = run_ci()
+@pytest.mark.parametrize("script", CHECKS)
+def test_a_failure_of_any_command_fails_the_run(run_ci, script):
+    status, commands = run_ci(script=script)
     assert status == 0
-    for start in ("cargo test --locked", "cargo clippy", "basalt-sim mutants", "basalt-jepsen"):
+    for start in CHECKS[script]:
         assert any(command.startswith(start) for command in commands), start
-    assert [command for command in commands if run_ci(command)[0] == 0] == []
+    assert [command for command in commands if run_ci(command, script=script)[0] == 0] == []
 
 
 @pytest.mark.parametrize(
@@ -63,3 +86,11 @@ def test_a_failure_of_any_command_fails_the_run(run_ci):
 def test_a_wrong_output_fails_the_run(run_ci, start, output):
     (command,) = [command for command in run_ci()[1] if command.startswith(start)]
     assert run_ci(command, output)[0] != 0
+
+
+def test_a_skipped_test_fails_if_all_are_required(tmp_path):
+    (tmp_path / "test_skip.py").write_text("import pytest\ndef test_skip(): pytest.skip('no')\n")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", tmp_path]
+    for required, status in [("", 0), ("all", 1)]:
+        result = subprocess.run([*command, f"--require={required}"], cwd=ROOT, capture_output=True)
+        assert result.returncode == status, result.stdout
