@@ -1,8 +1,9 @@
 //! Unifies the Cargo features of third-party crates across test builds. It contains no code.
 //!
 //! Cargo resolves features per invocation, so `cargo test -p basalt-exec` would otherwise rebuild
-//! dependencies that `cargo test` has already built with more features. Every crate under `core`
-//! has this crate as a development dependency, and `.ci/run` checks that nothing is rebuilt.
+//! dependencies that `cargo test` has already built with more features. Most crates under `core`
+//! that have tests use this crate as a development dependency. `.ci/run` checks that testing
+//! `basalt-exec` or `basalt-storage` alone rebuilds nothing.
 //!
 //! # Invariants
 //!
