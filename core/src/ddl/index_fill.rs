@@ -38,6 +38,7 @@ use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::query::distributed::shares::Shares;
 use crate::txn::commit::{self, coordinator};
+use crate::txn::locks::deadlocks;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
@@ -205,7 +206,13 @@ impl<'a> IndexFill<'a> {
         while !rows.is_empty() {
             let (batch, rest) = rows.split_at(limit.min(rows.len()));
             let transaction = &instance.borrow_mut().begin_transaction();
-            let filled = match self.write_batch(transaction, batch, plan).await {
+            // A writer that this batch waits for may itself be waiting for the build's table lock.
+            let (outer, write) = (
+                self.owners.transaction.id(),
+                Box::pin(self.write_batch(transaction, batch, plan)),
+            );
+            let written = deadlocks::run_nested(instance, outer, transaction.id(), write).await;
+            let filled = match written.inspect_err(|_| commit::roll_back(instance, transaction))? {
                 Ok(()) => commit_durably(instance, transaction, interrupt).await,
                 Err(error) => {
                     commit::roll_back(instance, transaction);

@@ -167,6 +167,21 @@ fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
 }
 
 #[test]
+fn a_writer_that_alters_the_table_and_the_fill_do_not_wait_for_each_other_forever() {
+    for_each_table(&TABLES[..1], |world| {
+        run_until_unfenced(world, DDL, CREATE);
+        world.expect(0, WRITER, &[("begin; delete from t where id = 5", "DELETE 1")]);
+        world.query(0, WRITER, "alter table t add note text");
+        world.run(Duration::from_secs(5));
+        assert!(world.received(0, WRITER, "ALTER TABLE"), "{:?}", world.response(0, WRITER));
+        world.expect(0, WRITER, &[("commit", "COMMIT")]);
+        world.run(Duration::from_secs(5));
+        let has_ended = ["C40P01", "CREATE INDEX"].iter().any(|end| world.received(0, DDL, end));
+        assert!(has_ended, "{:?}", world.response(0, DDL));
+    });
+}
+
+#[test]
 fn a_failed_statement_drops_its_index() {
     for_each_table(&TABLES, |world| {
         let statements = [
