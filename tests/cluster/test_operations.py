@@ -266,8 +266,6 @@ def test_replica_set_is_not_expelled_if_the_others_lack_room(placement):
     with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
         cluster.wait_balanced()
         load_megabytes(db, 60)
-        # The refusal relies on the status reports, which are periodic.
-        wait_until(lambda: re.search(r"default_1_1 .* [3-9] %", cluster.command("status")))
         with pytest.raises(RuntimeError, match="room"):
             cluster.command("expel", "--replicaset", "default_1")
         cluster.command("expel", "--replicaset", "default_1", "--force")

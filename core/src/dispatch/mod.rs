@@ -171,8 +171,7 @@ pub async fn dispatch(
             }
         }
         RequestKind::CheckRemoval(removal) => {
-            let checked = crate::governor::driver::check_removal(&instance.borrow(), removal);
-            match checked {
+            match boxed(|| crate::governor::driver::check_removal(instance, removal)).await {
                 Some(checked) => checked.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done),
                 None => not_leader(instance, GroupId::RING),
             }

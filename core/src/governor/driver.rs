@@ -67,8 +67,17 @@ pub fn advance(instance: &InstanceHandle) {
 }
 
 /// Checks that an operator's `removal` can finish, and fails like [`governor::check_removal`].
-/// Returns `None` unless this instance is the ring leader.
-pub fn check_removal(state: &State, removal: Removal) -> Option<SqlResult<()>> {
+/// Waits for new reports first, so that the rows written before the request are counted. Returns
+/// `None` unless this instance is the ring leader.
+pub async fn check_removal(instance: &InstanceHandle, removal: Removal) -> Option<SqlResult<()>> {
+    let requested = instance.borrow().env.now.mono;
+    let deadline = requested + instance.borrow().env.config.times.report * MISSED_REPORTS_MAX;
+    while !instance.borrow().current_governor()?.has_reports_after(requested)
+        && instance.borrow().env.now.mono < deadline
+    {
+        wait::pause(instance).await;
+    }
+    let state = instance.borrow();
     let (driver, now) = (state.current_governor()?, state.env.now);
     let view = GovernorView {
         now,

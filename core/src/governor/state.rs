@@ -282,6 +282,11 @@ impl GovernorState {
         self.liveness.iter().map(|(id, liveness)| (*id, facts(*id, liveness))).collect()
     }
 
+    /// Returns whether every reachable instance has reported after `time`.
+    pub fn has_reports_after(&self, time: Mono) -> bool {
+        self.liveness.values().all(|instance| !instance.reachable || instance.last_report > time)
+    }
+
     /// Returns the last reported status of each Raft group. A leader that has stopped reporting is
     /// not named as the leader, because it may have been deposed.
     pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {

@@ -131,11 +131,12 @@ fn drain_is_refused_if_any_replica_lacks_room_for_any_kind_of_table() {
         let last = world.nodes.len() - 1;
         if kind == TableKind::Cold {
             world.nodes[last].disk.capacity = Some(0);
+            world.run(Duration::from_secs(12));
         } else {
+            // The command follows at once, before the instance has reported its shortage.
             let held = world.state(last, |state| state.replicas.row_bytes());
             super::memory_limit::set_memory(&world, last, held / 4 * 5 + (256 << 10));
         }
-        world.run(Duration::from_secs(12));
         let expel = Body::ExpelReplicaset { request: 1, name: "default_1".into(), force: false };
         let message = ask(&mut world, expel).unwrap_err().message;
         assert!(message.contains(&format!("of {resource}, but")), "{kind:?}: {message}");
