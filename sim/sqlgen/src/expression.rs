@@ -248,7 +248,8 @@ impl<'a> Generator<'a> {
         let sources = self.scopes.last()?.sources.iter();
         let alias = &self.rng.choose(sources.filter(|source| source.has_whole_row))?.alias;
         match ty {
-            "text" => Some(format!("{alias}.*::text")),
+            // Quoting doubles the value in each repetition of `SET x = row::text`.
+            "text" => Some(format!("left({alias}.*::text, 200)")),
             "jsonb" => Some(format!("to_jsonb({alias}.*)")),
             "bool" => Some(format!("(to_jsonb({alias}.*) is null)")),
             "int4" => Some(format!("length(to_jsonb({alias}.*)::text)")),
