@@ -8,6 +8,7 @@
 //! |---|---|
 //! | a fault or a change of leader that touched a participant | a lost connection, and any error after a long wait |
 //! | its start or end, just before or during the request | also an immediate 08007 or abort |
+//! | an instance that was not online just then | also an immediate abort of its own transactions |
 //! | a replica set that was unavailable just then | also an immediate 57P03 |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | a failure of the object store of backups | the 58030 that reports it |
@@ -456,7 +457,10 @@ impl ErrorCauses {
             }
             _ if CONFLICTS.contains(&code) => {
                 // A replica can lag, and lose its snapshots, for as long as it is disturbed.
-                let is_sudden = !is_slow && !self.has_follower_reads;
+                // The transactions of an instance are aborted until it is online.
+                let offline =
+                    self.disturbances.unavailable_until(&[request.node], &[], during.until_ns);
+                let is_sudden = !is_slow && !self.has_follower_reads && !is_recent(offline);
                 let is_disturbed = is_disturbed && (!is_sudden || follows_change());
                 return self.cause_of_conflict(request, error, is_disturbed, faults);
             }
@@ -841,6 +845,16 @@ mod tests {
         assert!(accepts(&causes, &[canceled()]));
         assert!(accepts(&causes, &[failed(10, WRITE, "08007")]));
         assert!(!accepts(&causes, &[failed(10, Op::BankRead, "08007")]));
+    }
+
+    #[test]
+    fn transaction_can_be_lost_for_as_long_as_its_instance_is_offline() {
+        let mut causes = ErrorCauses::default();
+        causes.disturbances.instance_is_disturbed(0, Some(0));
+        causes.disturbances.cluster_is_steady(20 * SECOND_NS);
+        let lost =
+            |second| failed(second, Op::BankRead, "40001 the leader changed or the snapshot");
+        assert!(accepts(&causes, &[lost(10)]) && !accepts(&causes, &[lost(21)]));
     }
 
     #[test]
