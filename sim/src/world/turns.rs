@@ -32,7 +32,7 @@ impl World<'_> {
         self.enqueue(host, InboxItem::Event(event));
     }
 
-    fn enqueue(&mut self, host: u16, arrival: InboxItem) {
+    pub(super) fn enqueue(&mut self, host: u16, arrival: InboxItem) {
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         process.inbox.push(arrival);
         self.schedule_turn(host);

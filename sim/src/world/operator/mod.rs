@@ -21,11 +21,13 @@ mod stamps;
 mod wal_damage;
 
 use basalt_core::Msg;
+use basalt_core::base::format::probe::take_newest_encoded;
 use basalt_core::base::{InstanceId, SqlState};
 use basalt_core::message::Body;
 use basalt_core::runtime::{Event, PeerAddr, sometimes};
 
 use super::World;
+use super::host::InboxItem;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::clock::DAY_US;
@@ -118,7 +120,12 @@ impl World<'_> {
     pub(super) fn command(&mut self, host: u16, make: impl FnOnce(&Basalt) -> Option<Body>) {
         let Some(process) = &self.hosts[usize::from(host)].process else { return };
         let Some(msg) = make(&process.node).map(|body| process.node.message(body)) else { return };
-        self.deliver(host, Event::Peer { from: PeerAddr::new("operator:3301"), msg });
+        let mut wire = Vec::new();
+        msg.encode(&mut wire);
+        // The operator's program may be newer than the cluster, so its format is not checked.
+        take_newest_encoded();
+        let from = PeerAddr::new("operator:3301");
+        self.enqueue(host, InboxItem::Message { from, wire: wire.into() });
     }
 
     /// Reads `msg`, if it reports the failure of a command. A verification may report no damage
