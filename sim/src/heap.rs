@@ -18,10 +18,6 @@ thread_local! {
 /// it uses mimalloc, which increases throughput by about 10%.
 pub struct CountingAllocator;
 
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;
-
 #[inline]
 fn count(allocated: usize, freed: usize) {
     GROWTH.set(GROWTH.get().wrapping_add_unsigned(allocated).wrapping_sub_unsigned(freed));

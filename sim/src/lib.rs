@@ -22,7 +22,7 @@ pub mod basalt;
 pub mod check;
 pub mod clock;
 pub mod comparison;
-mod copies;
+pub mod copies;
 pub mod determinism;
 pub mod disk;
 pub mod failure_report;
@@ -30,7 +30,7 @@ pub mod faults;
 pub mod feature;
 pub mod generator;
 pub mod heap;
-mod light_cluster;
+pub mod light_cluster;
 pub mod mutants;
 pub mod network;
 pub mod node;
@@ -46,6 +46,3 @@ pub mod sweep;
 mod timeline;
 pub mod workload;
 pub mod world;
-
-#[cfg(test)]
-mod tests;

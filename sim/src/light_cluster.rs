@@ -393,18 +393,3 @@ fn config(node: u16, limits: Limits, replication_factor: u8) -> Config {
         times: Times::production(),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use basalt_core::base::format::FormatVersion;
-
-    use super::*;
-
-    #[test]
-    fn its_frames_are_not_attributed_to_a_cluster_that_awaits_its_upgrade() {
-        let mut cluster = Cluster::new(0, 7, 1);
-        cluster.grow_to(1);
-        cluster.run_for(3_000_000_000).unwrap();
-        assert_eq!(probe::take_newest_encoded(), FormatVersion::BASE);
-    }
-}

@@ -77,28 +77,6 @@ pub const CORRUPT_BLOCKS: &str = "unreadable blocks";
 /// The state of one member of a Raft group, as exposed to the checks.
 pub type GroupView = basalt_core::views::sim_view::MemberView;
 
-/// Returns the view of a voter that follows in term 1 of group 1, and has applied its one entry.
-#[cfg(test)]
-pub fn follower_view() -> GroupView {
-    GroupView {
-        group: GroupId(1),
-        member: InstanceId(7),
-        term: Term(1),
-        vote: None,
-        is_leader: false,
-        last: LogIndex(1),
-        last_term: Some(Term(1)),
-        commit: LogIndex(1),
-        applied: LogIndex(1),
-        lease_until: None,
-        voters: 3,
-        has_witness: false,
-        is_degraded: false,
-        is_voter: true,
-        changing: false,
-    }
-}
-
 /// A summary of a group's voter configuration, as known to one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoterConfig {

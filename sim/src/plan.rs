@@ -189,7 +189,6 @@ pub enum NodeTier {
 
 impl Topology {
     /// Returns `instances` instances in one data center.
-    #[cfg(test)]
     pub fn local(instances: usize, replication_factor: u8) -> Topology {
         let (nodes, latency_us) = (vec![0; instances], vec![vec![100]]);
         Topology { nodes, replication_factor, latency_us, tiers: Vec::new() }
@@ -489,18 +488,5 @@ impl Plan {
         lost.sort_unstable();
         lost.dedup();
         lost
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn smallest_replica_set_determines_tolerated_failures() {
-        let tolerated = |instances, factor| Topology::local(instances, factor).tolerated_failures();
-        assert_eq!([1, 2, 3, 4, 5].map(|n| tolerated(n, n as u8)), [0, 0, 1, 1, 2]);
-        assert_eq!([4, 5, 6, 7].map(|n| tolerated(n, 3)), [0, 0, 1, 0]);
-        assert_eq!([tolerated(3, 1), tolerated(8, 5), tolerated(2, 5)], [0, 1, 0]);
     }
 }

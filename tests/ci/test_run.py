@@ -78,7 +78,7 @@ def test_a_failure_of_any_command_fails_the_run(run_ci, script):
 @pytest.mark.parametrize(
     ("start", "output"),
     [
-        ("cargo test --locked -p basalt-exec", "Compiling serde"),
+        ("cargo test --locked -p basalt-expr", "Compiling serde"),
         ("cargo tree", "madsim v0.2"),
         ("cargo tree", "basalt-runtime v0.2 canaries"),
     ],

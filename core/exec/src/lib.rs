@@ -61,7 +61,8 @@ pub mod spill;
 mod sql_runner;
 pub mod storage_reader;
 pub mod time_slice;
-mod vectorized;
+#[expect(clippy::len_without_is_empty, reason = "the module is public only for its tests")]
+pub mod vectorized;
 pub mod write;
 
 pub use budget::Budget;

@@ -110,7 +110,7 @@ impl BatchSize {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FilterProgress {
     /// The number of those rows, or 0 if the consumer has not named one.
-    wanted: usize,
+    pub wanted: usize,
     examined: usize,
     /// The number of examined rows that have passed the filter.
     pub found: usize,
@@ -407,16 +407,5 @@ fn row_count(
         Datum::Int8(count) => u64::try_from(count).map(Some).map_err(|_| negative()),
         Datum::Null => Ok(None),
         other => Err(SqlError::internal(format!("unexpected row count {other:?}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_merge_has_a_margin_only_after_its_first_row() {
-        let target = |found, wanted| FilterProgress::default().of_merge(found, wanted).wanted;
-        assert_eq!([target(0, 1), target(4, 20)], [1, 28]);
     }
 }

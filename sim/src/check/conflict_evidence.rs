@@ -16,7 +16,7 @@ use crate::node::GroupView;
 use crate::workload::shared::{Effect, Execution};
 
 /// The words of a deadlock that precede its blockers.
-pub(super) const CYCLE: &str = " waits for transaction ";
+pub const CYCLE: &str = " waits for transaction ";
 
 /// The writes that leaders have logged, whether or not their entries have committed.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl LoggedWrites {
         }
     }
 
-    fn record(&mut self, group: GroupId, entry: ShardEntry) {
+    pub fn record(&mut self, group: GroupId, entry: ShardEntry) {
         use ShardEntry::*;
         let mut take_intents = || self.pending.remove(&(group, None)).unwrap_or_default();
         let (stamp, writes) = match entry {
@@ -190,58 +190,4 @@ pub(super) fn named_row(error: &str) -> Option<(&str, Option<&str>)> {
         rest.split(['"', '_']).next()?,
         values.and_then(|(_, values)| values.split([',', ')']).next()),
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::workload::shared::Statement;
-
-    #[test]
-    fn named_transaction_must_have_logged_the_key() {
-        use basalt_core::base::{BucketId, TableId, Timestamp};
-        let (mut log, mut key) = (LoggedWrites::default(), Vec::new());
-        memcomparable::encode(SqlType::Int4, &Datum::Int4(3), KeyOrder::ASCENDING, &mut key)
-            .unwrap();
-        let write = RowWrite { table: TableId(1), bucket: BucketId(1), key: key.into(), row: None };
-        let (writes, history) = (vec![write], Default::default());
-        log.record(GroupId(1), ShardEntry::Intents { writes, history });
-        log.record(GroupId(1), ShardEntry::Decision { commit: Some(Timestamp(7)) });
-        let confirms = |id, name| {
-            log.confirms(&format!(
-                "Key (id)=({id}) of relation \"t\" by a transaction that {name}."
-            ))
-        };
-        assert!(confirms(3, "committed at 0/7") && !confirms(4, "committed at 0/7"));
-        assert!(confirms(3, "is committing at 0/7") && !confirms(3, "is committing at 0/8"));
-        assert!(!confirms(3, "committed at 0/8") && !confirms(3, "instance 1 is committing"));
-    }
-
-    #[test]
-    fn named_row_needs_a_writer_with_the_named_outcome() {
-        let execution = |row: &str, reply, effect| {
-            let statement =
-                Statement { text: "x".into(), plain: "x".into(), writes: vec![row.into()] };
-            Execution {
-                client: 0,
-                is_tenant: false,
-                from_ns: 1,
-                until_ns: 2,
-                steps: vec![(statement, reply)],
-                effect,
-            }
-        };
-        let error =
-            "40001 Key (id)=(3) of relation \"item_1\" was changed by a transaction that committed";
-        let accepts = |row, effect| {
-            check(&[
-                execution("item=3", Err(error.to_owned()), Effect::None),
-                execution(row, Ok(Default::default()), effect),
-            ])
-            .is_ok()
-        };
-        assert!(accepts("item=3", Effect::Committed) && accepts("item=*", Effect::Unknown));
-        assert!(!accepts("item=4", Effect::Committed) && !accepts("seat=3", Effect::Committed));
-        assert!(!accepts("item=3", Effect::None));
-    }
 }

@@ -56,7 +56,7 @@ use crate::workload::wire::{DEGRADED, STORE_FAILURE};
 use crate::workload::{DatabaseAction, Ending, Op, Step, TIMED_OUT, TightLimit};
 
 /// The message with which an instance refuses a login during its shutdown.
-const SHUTTING_DOWN: &str = "the database system is shutting down";
+pub const SHUTTING_DOWN: &str = "the database system is shutting down";
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
 /// The SQLSTATEs that result from cancellation, session termination or a session's own timeout. The
@@ -65,9 +65,9 @@ const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "4
 /// The SQLSTATEs of a statement that has waited too long for a leader, a lock or a commit.
 const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
 /// The start of the message for a block of a cold table that cannot be read.
-const COLD_READ_ERROR: &str = "could not read rows from disk";
+pub const COLD_READ_ERROR: &str = "could not read rows from disk";
 /// The message for an unavailable replica set, up to its number.
-const NO_LEADER: &str = "could not reach a leader of replica set ";
+pub const NO_LEADER: &str = "could not reach a leader of replica set ";
 /// The message for a transaction whose ID was taken for abandoned, and the table of such IDs.
 const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
 const ID_TABLE: &str = "of relation \"transaction_ids\"";
@@ -88,7 +88,7 @@ const REVOCATIONS: [&str; 2] = [
 ];
 
 /// The start of the message of a statement that was canceled or has timed out.
-const CANCELED: &str = "57014 canceling statement";
+pub const CANCELED: &str = "57014 canceling statement";
 
 /// One in this many requests is offered the [`INVENTED`] errors.
 const INVENTION_INTERVAL: usize = 16;
@@ -117,37 +117,37 @@ pub const INVENTED: [(&str, [&str; 2]); 8] = invented![
 /// The properties of a run that determine which errors are legitimate.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorCauses {
-    disturbances: Disturbances,
+    pub disturbances: Disturbances,
     /// The instances' timeouts, or `None` if the plan has no faults, so that none may expire.
-    timeouts: Option<ServerTimeouts>,
+    pub timeouts: Option<ServerTimeouts>,
     /// The resource limit that the plan sets low on purpose, if any.
-    tight_limit: Option<TightLimit>,
+    pub tight_limit: Option<TightLimit>,
     /// Whether statements can be canceled or time out, and sessions can be terminated.
-    is_interrupted: bool,
+    pub is_interrupted: bool,
     /// The statement timeout of the clients with fixed operations, if they set one.
-    statement_timeout_ms: Option<u64>,
+    pub statement_timeout_ms: Option<u64>,
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
-    buggify: bool,
+    pub buggify: bool,
     /// Whether the run has reached one of the [`REVOCATIONS`].
-    has_revoked_snapshots: bool,
-    has_several_sets: bool,
+    pub has_revoked_snapshots: bool,
+    pub has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
-    has_impatient_moves: bool,
+    pub has_impatient_moves: bool,
     /// Whether tables can be cold, or writes can be spilled and then deferred.
-    has_flushes: bool,
-    has_redundant_writes: bool,
-    has_follower_reads: bool,
+    pub has_flushes: bool,
+    pub has_redundant_writes: bool,
+    pub has_follower_reads: bool,
     /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
-    has_recovery: bool,
+    pub has_recovery: bool,
     /// Whether a client sets a statement timeout in order to probe a replica set that is down.
-    has_catalog_outage: bool,
-    latency_ns: u64,
+    pub has_catalog_outage: bool,
+    pub latency_ns: u64,
     /// The time within which every instance notices a change of leader or a failure.
-    notice_ns: u64,
+    pub notice_ns: u64,
     /// How long a disturbance may have aftereffects: a failover, and the resolution of the
     /// transactions that it has left in doubt.
-    grace_ns: u64,
-    requests: Vec<RequestRecord>,
+    pub grace_ns: u64,
+    pub requests: Vec<RequestRecord>,
 }
 
 /// A table, or tables linked by a foreign key, on which operations can conflict.
@@ -699,241 +699,4 @@ fn is_ddl(request: &RequestRecord) -> bool {
         request.text.split(';').filter_map(|statement| statement.split_whitespace().next());
     request.op.is_some_and(Op::is_ddl)
         || first_words.any(|word| verbs.iter().any(|verb| word.eq_ignore_ascii_case(verb)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::workload::{Outcome, SchemaChange, Transaction};
-
-    const SECOND_NS: u64 = 1_000_000_000;
-    const CONFLICT: &str = "40001 A row of relation \"t\" was changed";
-    const WRITE: Op = Op::Write { key: 1, value: 2 };
-
-    fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
-        let mut last_answered_ns = 0;
-        let record = |(client, (second, op, outcome)): (u16, &(u64, Op, Outcome))| {
-            let from_ns = second * SECOND_NS;
-            let error = match outcome {
-                Outcome::Fail(error) | Outcome::Info(error) => Some(error.clone()),
-                _ => None,
-            };
-            last_answered_ns = if error.is_none() { from_ns } else { last_answered_ns };
-            let is_abandoned = matches!(outcome, Outcome::Info(_));
-            RequestRecord {
-                workload: Feature::Mixed,
-                client,
-                node: 0,
-                op: Some(*op),
-                text: String::new(),
-                from_ns,
-                until_ns: from_ns + 1_000_000,
-                last_answered_ns,
-                error,
-                is_abandoned,
-                ends_transaction: true,
-            }
-        };
-        ErrorCauses { requests: (0..).zip(operations).map(record).collect(), ..causes.clone() }
-            .check()
-            .is_ok()
-    }
-
-    fn failed(second: u64, op: Op, code: &str) -> (u64, Op, Outcome) {
-        (second, op, Outcome::Fail(format!("{code} because")))
-    }
-
-    fn done(second: u64, op: Op) -> (u64, Op, Outcome) {
-        (second, op, Outcome::Ok(Vec::new()))
-    }
-
-    fn block(step: Step) -> Op {
-        Op::Transaction(Transaction { ending: Ending::Commit, ..Transaction::autocommit(8, step) })
-    }
-
-    fn after_fault_at(second: u64) -> ErrorCauses {
-        let mut causes =
-            ErrorCauses { notice_ns: SECOND_NS, grace_ns: 2 * SECOND_NS, ..ErrorCauses::default() };
-        causes.disturbances.instance_is_disturbed(second * SECOND_NS, Some(0));
-        causes.disturbances.cluster_is_steady((second + 1) * SECOND_NS);
-        causes
-    }
-
-    #[test]
-    fn tight_limit_explains_only_its_own_errors() {
-        let with = |limit| {
-            let mut causes = ErrorCauses { tight_limit: Some(limit), ..ErrorCauses::default() };
-            causes.disturbances.record_free_memory(0, 0, 0);
-            causes.disturbances.record_free_memory(SECOND_NS, 0, 500);
-            causes
-        };
-        let refused = |bytes| failed(2, WRITE, &format!("53200 9 bytes are in use; {bytes} more"));
-        assert!(accepts(&with(TightLimit::Rows), &[refused(600)]));
-        assert!(!accepts(&with(TightLimit::Rows), &[refused(400)]));
-        assert!(!accepts(&ErrorCauses::default(), &[failed(0, WRITE, "53200")]));
-        assert!(accepts(&with(TightLimit::Rows), &[failed(0, WRITE, "53200")]));
-        assert!(!accepts(&with(TightLimit::Rows), &[failed(0, WRITE, "40001")]));
-        assert!(!accepts(&with(TightLimit::Statement), &[failed(0, WRITE, "57P03")]));
-        let unknown = (0, WRITE, Outcome::Info(TIMED_OUT.to_owned()));
-        assert!(!accepts(&with(TightLimit::Statement), &[unknown]));
-    }
-
-    #[test]
-    fn schema_change_explains_conflicts_only_while_it_runs() {
-        let calm = ErrorCauses::default();
-        let change = || done(10, Op::Schema { change: SchemaChange::DropIndex });
-        assert!(accepts(&calm, &[change(), failed(11, Op::BankRead, "40001")]));
-        assert!(!accepts(&calm, &[change(), failed(11, Op::BankRead, "57P03")]));
-        assert!(!accepts(&calm, &[change(), failed(20, Op::BankRead, "40001")]));
-        assert!(!accepts(&calm, &[failed(9, Op::BankRead, "40001"), change()]));
-    }
-
-    #[test]
-    fn reader_can_lose_its_snapshot_only_while_the_catalog_changes() {
-        let error = "40001 Key (id)=(1) of relation \"lists\" was changed";
-        let operations = [done(5, block(Step::Append(1))), failed(5, block(Step::ReadAll), error)];
-        let changed_at = |ns| {
-            let mut causes = ErrorCauses::default();
-            causes.disturbances.record_catalog(ns, basalt_core::base::CatalogVersion(2));
-            causes
-        };
-        assert!(accepts(&changed_at(5 * SECOND_NS + 1), &operations));
-        assert!(!accepts(&changed_at(4 * SECOND_NS), &operations));
-        assert!(!accepts(&changed_at(5 * SECOND_NS + 1), &operations[1..]), "nobody has written");
-    }
-
-    #[test]
-    fn conflict_needs_a_concurrent_writer_and_spares_readers() {
-        let one_set = ErrorCauses::default();
-        let several = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
-        let append = block(Step::Append(1));
-        assert!(accepts(&one_set, &[done(0, append), failed(0, append, CONFLICT)]));
-        assert!(!accepts(&one_set, &[done(0, append), failed(9, append, CONFLICT)]));
-        assert!(!accepts(&one_set, &[done(0, WRITE), failed(0, append, CONFLICT)]));
-        assert!(!accepts(&one_set, &[done(0, append), failed(0, block(Step::ReadAll), CONFLICT)]));
-        assert!(!accepts(&several, &[done(0, append), failed(0, block(Step::Lock(1)), CONFLICT)]));
-        let meets = |op| accepts(&one_set, &[done(0, op), failed(0, Op::BulkBlock, CONFLICT)]);
-        assert!(meets(Op::BulkUpdate) && !meets(Op::BulkRead) && !meets(WRITE));
-        let transfer = Op::Transfer { from: 0, to: 1, amount: 1 };
-        assert!(accepts(&several, &[done(0, transfer), failed(0, transfer, CONFLICT)]));
-        assert!(!accepts(&one_set, &[done(0, transfer), failed(0, transfer, CONFLICT)]));
-        assert!(!accepts(&several, &[done(0, transfer), failed(0, Op::Snapshot, CONFLICT)]));
-    }
-
-    #[test]
-    fn fault_explains_unknown_outcomes_only_around_its_time() {
-        let causes = after_fault_at(10);
-        let unknown = |second, error: &str| (second, WRITE, Outcome::Info(error.to_owned()));
-        assert!(accepts(&causes, &[unknown(11, "08007 unknown")]));
-        assert!(!accepts(&causes, &[unknown(12, "08007 unknown")]));
-        assert!(!accepts(&causes, &[unknown(5, "08007 unknown")]));
-        assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
-        assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
-        assert!(!accepts(&causes, &[done(19, WRITE), unknown(20, "connection closed")]));
-    }
-
-    #[test]
-    fn fault_explains_neither_a_cancellation_nor_the_unknown_outcome_of_a_query() {
-        let (mut causes, cancel) = (after_fault_at(10), Op::Cancel { part: 0, ends: false });
-        let canceled = || failed(10, WRITE, CANCELED);
-        assert!(!accepts(&causes, &[canceled()]));
-        assert!(accepts(&causes, &[done(10, cancel), canceled()]));
-        assert!(!accepts(&causes, &[done(1, cancel), canceled()]));
-        causes.statement_timeout_ms = Some(500);
-        assert!(!accepts(&causes, &[canceled()]));
-        causes.statement_timeout_ms = Some(1);
-        assert!(accepts(&causes, &[canceled()]));
-        assert!(accepts(&causes, &[failed(10, WRITE, "08007")]));
-        assert!(!accepts(&causes, &[failed(10, Op::BankRead, "08007")]));
-    }
-
-    #[test]
-    fn transaction_can_be_lost_for_as_long_as_its_instance_is_offline() {
-        let mut causes = ErrorCauses::default();
-        causes.disturbances.instance_is_disturbed(0, Some(0));
-        causes.disturbances.cluster_is_steady(20 * SECOND_NS);
-        let lost =
-            |second| failed(second, Op::BankRead, "40001 the leader changed or the snapshot");
-        assert!(accepts(&causes, &[lost(10)]) && !accepts(&causes, &[lost(21)]));
-    }
-
-    #[test]
-    fn refusal_during_a_shutdown_needs_a_fault_on_that_instance() {
-        let refusal = || [(5, WRITE, Outcome::Fail(format!("57P03 {SHUTTING_DOWN}")))];
-        for stopped in [0, 1] {
-            let mut causes = ErrorCauses::default();
-            let (kind, nodes, peers) = (FaultKind::ProcessStop, vec![stopped], Vec::new());
-            let stop = crate::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
-            causes.disturbances.faults_are_active(4 * SECOND_NS, [(&stop, None)].into_iter());
-            assert_eq!(accepts(&causes, &refusal()), stopped == 0);
-        }
-    }
-
-    #[test]
-    fn fault_explains_only_the_errors_of_its_participants() {
-        let mut causes = ErrorCauses::default();
-        causes.disturbances.instance_is_disturbed(0, Some(3));
-        let is_explained = |causes: &ErrorCauses| accepts(causes, &[failed(5, WRITE, "57P03")]);
-        for host in 0..4 {
-            causes.disturbances.record_member(host, GroupId(1 + u64::from(host.min(2))));
-        }
-        let blames =
-            |set| accepts(&causes, &[(5, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}{set}")))]);
-        assert!(blames(3) && !blames(2));
-        causes.disturbances.record_call(4 * SECOND_NS, 0, 3);
-        causes.disturbances.record_call(5 * SECOND_NS, 0, 1);
-        assert!(!is_explained(&causes));
-        causes.disturbances.record_call(5 * SECOND_NS, 1, 2);
-        assert!(is_explained(&causes));
-    }
-
-    #[test]
-    fn no_fault_explains_the_claim_of_a_conflict() {
-        let (causes, append) = (after_fault_at(10), |key| block(Step::Append(key)));
-        let is_explained = |key, error: &str| {
-            accepts(&causes, &[done(10, append(key)), failed(10, append(1), error)])
-        };
-        let named = "40001 at commit. Key (id)=(1) of relation \"lists\" was changed";
-        assert!(is_explained(1, named) && !is_explained(2, named));
-        for (error, _) in &INVENTED[..2] {
-            assert!(!is_explained(1, error), "{error}");
-        }
-        assert!(!is_explained(1, &format!("40P01 Transaction 1/1{CYCLE}1/2, which waits for it")));
-        assert!(is_explained(2, "40001 at commit. The leader changed"));
-    }
-
-    #[test]
-    fn only_a_failing_disk_explains_disk_errors() {
-        let mut causes = after_fault_at(10);
-        let (kind, nodes, peers) = (FaultKind::DiskFull, vec![0], Vec::new());
-        let full = crate::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
-        causes.disturbances.faults_are_active(10 * SECOND_NS, [(&full, None)].into_iter());
-        causes.disturbances.faults_are_active(11 * SECOND_NS, std::iter::empty());
-        assert!(accepts(&causes, &[failed(11, WRITE, "53100")]));
-        assert!(!accepts(&causes, &[failed(11, WRITE, "58030")]));
-        assert!(!accepts(&causes, &[failed(20, WRITE, "53100")]));
-    }
-
-    #[test]
-    fn only_corruption_explains_corrupt_data() {
-        let (mut causes, error) = (after_fault_at(10), format!("XX001 {COLD_READ_ERROR}"));
-        assert!(!accepts(&causes, &[failed(10, WRITE, &error)]));
-        causes.disturbances.cold_damage_ns = Some(15 * SECOND_NS);
-        assert!(accepts(&causes, &[failed(20, WRITE, &error)]));
-        assert!(!accepts(&causes, &[failed(10, WRITE, &error)]));
-        assert!(!accepts(&causes, &[failed(20, WRITE, "XX001")]));
-    }
-
-    #[test]
-    fn only_an_impatient_migration_explains_conflicts() {
-        let mut causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
-        causes.disturbances.buckets_are_moving(10 * SECOND_NS);
-        assert!(!accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
-        let misrouted =
-            format!("40001 {}", basalt_core::base::SqlError::bucket_not_owned().message);
-        assert!(!accepts(&causes, &[done(11, WRITE), failed(11, WRITE, &misrouted)]));
-        causes.has_impatient_moves = true;
-        assert!(accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
-        assert!(!accepts(&causes, &[(11, WRITE, Outcome::Info("08007 unknown".to_owned()))]));
-    }
 }

@@ -41,7 +41,7 @@ impl HandoverCheck {
         node.handovers().map_or(Ok(()), |view| self.record(now_ns, host, view))
     }
 
-    fn record(&mut self, now_ns: u64, host: u16, view: HandoverView) -> Result<(), String> {
+    pub fn record(&mut self, now_ns: u64, host: u16, view: HandoverView) -> Result<(), String> {
         self.freezes.retain(|_, freeze| {
             let is_served = (freeze.host == host || freeze.rows.destination == view.group)
                 && view.served.binary_search(&freeze.rows.bucket).is_ok();
@@ -61,7 +61,7 @@ impl HandoverCheck {
     ///
     /// Each bucket is compared separately, because a later attempt can take over some buckets of an
     /// abandoned one before the destination discards the rest.
-    fn compare(&self, received: &FinalRows) -> Result<(), String> {
+    pub fn compare(&self, received: &FinalRows) -> Result<(), String> {
         let Some(freeze) = self.freezes.get(&(received.source, received.attempt)) else {
             return Ok(());
         };
@@ -86,49 +86,5 @@ impl HandoverCheck {
 
     pub fn process_started(&mut self, host: u16) {
         self.versions.remove(&host);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_core::base::{BucketId, CatalogVersion, TableId};
-
-    use super::*;
-
-    fn rows(version: u64, digest: u64) -> FinalRows {
-        bucket_rows(version, &[(7, digest)])
-    }
-
-    fn bucket_rows(version: u64, buckets: &[(u16, u64)]) -> FinalRows {
-        let buckets: BTreeMap<_, _> =
-            buckets.iter().map(|(bucket, digest)| (BucketId(*bucket), *digest)).collect();
-        let digests = [((TableId(9), CatalogVersion(version)), buckets)].into();
-        let (source, destination) = (GroupId(1), GroupId(2));
-        FinalRows { source, destination, attempt: 1, bucket: BucketId(7), digests }
-    }
-
-    #[test]
-    fn compares_the_remaining_buckets_of_a_partly_superseded_attempt() {
-        let mut check = HandoverCheck::default();
-        let frozen = Some(bucket_rows(1, &[(7, 1), (8, 2), (12, 3)]));
-        check.record(10, 0, HandoverView { frozen, ..HandoverView::default() }).unwrap();
-        check.compare(&bucket_rows(1, &[(7, 1), (8, 2)])).unwrap();
-        assert!(check.compare(&bucket_rows(1, &[(7, 1), (8, 4)])).is_err());
-        assert!(check.compare(&bucket_rows(1, &[(7, 1), (9, 2)])).is_err());
-    }
-
-    #[test]
-    fn detects_different_rows_and_measures_the_freeze() {
-        let mut check = HandoverCheck::default();
-        let view = |group| HandoverView { group: GroupId(group), ..HandoverView::default() };
-        let received = |rows| HandoverView { received: vec![rows], ..view(2) };
-        check.record(10, 0, HandoverView { frozen: Some(rows(1, 5)), ..view(1) }).unwrap();
-        check.record(11, 1, received(rows(1, 5))).unwrap();
-        check.record(12, 1, received(rows(2, 6))).unwrap();
-        assert!(check.record(13, 1, received(rows(1, 6))).is_err());
-        check.record(14, 2, HandoverView { served: vec![BucketId(7)], ..view(1) }).unwrap();
-        assert!(check.ended.is_empty(), "a follower of the source knows nothing of the freeze");
-        check.record(15, 1, HandoverView { served: vec![BucketId(7)], ..view(2) }).unwrap();
-        assert_eq!(check.ended, [Period { from_ns: 10, until_ns: 15 }]);
     }
 }

@@ -4,29 +4,29 @@
 //! turn and compare state digests periodically. Offline checks read the client history afterward
 //! ([`check_history`]). The first failure ends a run.
 
-mod accounts;
-mod acknowledged_writes;
-mod bucket_ownership;
+pub mod accounts;
+pub mod acknowledged_writes;
+pub mod bucket_ownership;
 pub mod conflict_evidence;
-mod databases;
-mod disturbances;
-mod error_causes;
-mod exported_snapshots;
-mod handovers;
-mod leases;
-mod linearizability;
-mod memory;
-mod outcomes;
-mod possible_states;
-mod raft;
-mod replicas;
-mod sequences_fk;
+pub mod databases;
+pub mod disturbances;
+pub mod error_causes;
+pub mod exported_snapshots;
+pub mod handovers;
+pub mod leases;
+pub mod linearizability;
+pub mod memory;
+pub mod outcomes;
+pub mod possible_states;
+pub mod raft;
+pub mod replicas;
+pub mod sequences_fk;
 pub mod site_outage;
-mod staleness;
+pub mod staleness;
 mod success_rates;
-mod transactions;
-mod turn_duration;
-mod waivers;
+pub mod transactions;
+pub mod turn_duration;
+pub mod waivers;
 
 use basalt_core::Instance;
 use basalt_core::runtime::TurnWork;

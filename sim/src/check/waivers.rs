@@ -74,7 +74,7 @@ pub struct Waivers {
 
 /// The checks that can fail when a member forgets durable state. Assertions, resource bounds and
 /// determinism are never waived.
-const AMNESIA: &[Check] = &[
+pub const AMNESIA: &[Check] = &[
     Check::Raft,
     Check::Identity,
     Check::Leases,
@@ -91,7 +91,7 @@ const AMNESIA: &[Check] = &[
     Check::Liveness,
     Check::Reports,
 ];
-const STALE_READS: &[Check] = &[
+pub const STALE_READS: &[Check] = &[
     Check::Leases,
     Check::Linearizability,
     Check::Serializability,
@@ -142,45 +142,10 @@ impl Waivers {
     }
 }
 
-fn may_break(kind: FaultKind) -> &'static [Check] {
+pub fn may_break(kind: FaultKind) -> &'static [Check] {
     match kind {
         FaultKind::DiskLyingSync | FaultKind::DiskStaleRead | FaultKind::ProcessOldImage => AMNESIA,
         FaultKind::MonoJump => STALE_READS,
         _ => &[],
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::faults::Damage;
-    use crate::tests::plan_of;
-
-    #[test]
-    fn only_undetectable_faults_waive_checks_and_never_crashes() {
-        for kind in FaultKind::ALL {
-            let broken = may_break(*kind);
-            assert!(broken.is_empty() || kind.damage() == Damage::BeyondBudget, "{kind:?}");
-            assert!(!broken.contains(&Check::Crash), "{kind:?}");
-            assert!(!broken.contains(&Check::Resources), "{kind:?}");
-        }
-    }
-
-    #[test]
-    fn waivers_follow_the_faults_in_the_plan() {
-        let mut plan = plan_of(&[Feature::BeyondBudget], 1);
-        for (kind, checks) in [
-            (FaultKind::MonoJump, STALE_READS),
-            (FaultKind::ProcessOldImage, AMNESIA),
-            (FaultKind::DiskMisdirected, &[]),
-            (FaultKind::ProcessWiped, &[]),
-        ] {
-            plan.faults.truncate(1);
-            plan.faults[0].kind = kind;
-            let waivers = Waivers::for_plan(&plan);
-            for (check, _) in Check::ALL {
-                assert_eq!(waivers.covers(*check), checks.contains(check), "{kind:?} {check:?}");
-            }
-        }
     }
 }

@@ -14,7 +14,7 @@ mod backup;
 mod dump;
 mod live_copy;
 mod relay;
-mod target;
+pub mod target;
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -15,7 +15,7 @@
 //! changes while they remain visible to the process, so a second fsync succeeds without making them
 //! durable.
 
-mod content;
+pub mod content;
 mod power;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -812,6 +812,3 @@ fn no_space() -> DiskError {
 fn io_error(detail: &str) -> DiskError {
     DiskError { kind: DiskErrorKind::Io, message: detail.to_owned() }
 }
-
-#[cfg(test)]
-mod tests;

@@ -59,7 +59,7 @@ pub enum ProtocolStep {
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    const ALL: [ProtocolStep; 18] = {
+    pub const ALL: [ProtocolStep; 18] = {
         use ProtocolStep::*;
         [
             Statement,
@@ -147,14 +147,14 @@ impl StepTrigger {
     }
 
     /// Returns the step fault with this trigger.
-    fn fault(self, kind: FaultKind, at_ms: u64, for_ms: u64) -> Fault {
+    pub fn fault(self, kind: FaultKind, at_ms: u64, for_ms: u64) -> Fault {
         let flags = u64::from(self.on_response) | u64::from(self.hits_callee) << 1;
         let amount = self.step as u64 + STEP_CODES * (flags | self.delay_ms << 2);
         // The instance is a placeholder, because the message determines the target.
         Fault { amount, ..Fault::new(kind, at_ms, for_ms, &[0]) }
     }
 
-    fn generate(steps: &[ProtocolStep], rng: &mut Rng) -> StepTrigger {
+    pub fn generate(steps: &[ProtocolStep], rng: &mut Rng) -> StepTrigger {
         StepTrigger {
             step: *rng.choose(steps).expect("there is a step to aim at"),
             on_response: rng.below(3) == 0,
@@ -270,19 +270,5 @@ fn choose_kind(topology: &Topology, rng: &mut Rng) -> FaultKind {
         3 if topology.has_several_sets() => FaultKind::StepPartition,
         4 => FaultKind::StepPause,
         _ => FaultKind::StepDelay,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn trigger_round_trips_through_a_fault() {
-        let mut rng = Rng::from_u64(1);
-        for step in ProtocolStep::ALL {
-            let trigger = StepTrigger::generate(&[step], &mut rng);
-            assert_eq!(StepTrigger::of(&trigger.fault(FaultKind::StepDelay, 0, 1)), trigger);
-        }
     }
 }

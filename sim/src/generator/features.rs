@@ -67,7 +67,7 @@ impl Selection {
 }
 
 /// Draws features that satisfy `recipe`, or names a required feature that cannot be added.
-pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
+pub fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
     let required: Features = recipe.with.iter().flat_map(|feature| feature.with_needs()).collect();
     let is_forbidden = |feature: &Feature| {
         recipe.without.contains(feature) || !feature.is_drawn() && !required.contains(feature)
@@ -108,28 +108,4 @@ pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
         selection.add(Feed);
     }
     Ok(selection.chosen)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_run_has_a_workload_and_every_feature_is_drawn() {
-        let mut drawn = Features::new();
-        for seed in 0..5_000 {
-            let features = draw(&Recipe::default(), &mut Rng::from_u64(seed)).unwrap();
-            assert!(features.iter().any(|feature| feature.is_workload()), "{features:?}");
-            drawn.extend(features);
-        }
-        assert_eq!(drawn, Feature::ALL.iter().copied().filter(|one| one.is_drawn()).collect());
-    }
-
-    #[test]
-    fn contradictory_recipe_is_refused() {
-        let is_refused = |recipe| draw(&recipe, &mut Rng::from_u64(0)).is_err();
-        assert!(is_refused(Recipe::with(&[Calm, Disks])));
-        assert!(is_refused(Recipe { without: [Sharded].into(), ..Recipe::with(&[Moves]) }));
-        assert!(Feature::ALL.iter().all(|feature| !is_refused(Recipe::only(&[*feature]))));
-    }
 }

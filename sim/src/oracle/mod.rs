@@ -16,8 +16,6 @@
 pub mod postgres;
 mod reference;
 pub mod serial;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 

@@ -11,9 +11,6 @@ use basalt_core::replay::{Replay, Turn};
 
 use crate::run::catch_panic;
 
-#[cfg(test)]
-mod tests;
-
 /// The file name extension of recordings.
 const EXTENSION: &str = "flight";
 const CHUNK_BYTES: usize = 1 << 20;

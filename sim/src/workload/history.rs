@@ -124,7 +124,6 @@ impl History {
     }
 
     /// Builds a history of non-overlapping operations from (client, operation, outcome) tuples.
-    #[cfg(test)]
     pub fn sequential(operations: impl IntoIterator<Item = (u16, Op, Outcome)>) -> History {
         let mut history = History::default();
         for (time_ns, (client, op, outcome)) in (0u64..).zip(operations) {

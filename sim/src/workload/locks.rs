@@ -32,21 +32,21 @@ const FAILURE: &str = "select 1 / 0";
 /// The row lock modes, weakest first. Two of them conflict if their indexes add up to at least
 /// [`EXCLUSIVE`]. An advisory lock has the strength [`SHARED`] or [`EXCLUSIVE`].
 const MODES: [&str; 4] = ["key share", "share", "no key update", "update"];
-const SHARED: usize = 1;
-const EXCLUSIVE: usize = 3;
+pub const SHARED: usize = 1;
+pub const EXCLUSIVE: usize = 3;
 
 /// A period in which a client held, wanted or was refused a lock.
 #[derive(Clone, Copy, Debug)]
-struct LockUse {
-    client: u64,
-    is_advisory: bool,
+pub struct LockUse {
+    pub client: u64,
+    pub is_advisory: bool,
     /// The key, or `None` for a request that takes the first free row.
-    key: Option<u64>,
+    pub key: Option<u64>,
     /// An index into [`MODES`].
-    strength: usize,
-    from_ns: u64,
+    pub strength: usize,
+    pub from_ns: u64,
     /// The end of the period, or `u64::MAX` if the release has not been confirmed.
-    until_ns: u64,
+    pub until_ns: u64,
 }
 
 impl LockUse {
@@ -65,20 +65,20 @@ impl LockUse {
 type History = RefCell<LockHistory>;
 
 #[derive(Debug, Default)]
-struct LockHistory {
+pub struct LockHistory {
     /// Whether nothing can delay a request or end a session.
-    is_calm: bool,
-    held: Vec<LockUse>,
+    pub is_calm: bool,
+    pub held: Vec<LockUse>,
     /// The periods in which a lock may have been held or awaited.
-    claimed: Vec<LockUse>,
-    refused: Vec<LockUse>,
+    pub claimed: Vec<LockUse>,
+    pub refused: Vec<LockUse>,
     /// The connection and the start of the current request of each client in [`hold_both`].
-    running: [Option<(CancelKey, u64)>; 2],
+    pub running: [Option<(CancelKey, u64)>; 2],
 }
 
 impl LockHistory {
     /// Checks the history. `release_ns` is the longest delay of a release, if there is a bound.
-    fn check(&self, release_ns: Option<u64>) -> Result<(), String> {
+    pub fn check(&self, release_ns: Option<u64>) -> Result<(), String> {
         for (at, one) in self.held.iter().enumerate() {
             if let Some(other) = self.held[..at].iter().find(|other| one.conflicts_with(other)) {
                 return Err(format!("conflicting locks were both held: {other:?} and {one:?}"));
@@ -302,28 +302,5 @@ async fn send(
             Ok(Ok(row.and_then(|mut row| row.pop().flatten())))
         }
         Err(interruption) => Ok(Err(interruption.reason)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn lock(client: u64, from_ns: u64, until_ns: u64) -> LockUse {
-        LockUse { client, is_advisory: false, key: Some(1), strength: EXCLUSIVE, from_ns, until_ns }
-    }
-
-    #[test]
-    fn only_shared_locks_overlap_and_only_claimed_locks_are_refused() {
-        let holds = |held| LockHistory { held, ..LockHistory::default() }.check(None).is_ok();
-        let shared = |lock| LockUse { strength: SHARED, ..lock };
-        assert!(holds(vec![lock(0, 1, 5), lock(1, 6, 9)]));
-        assert!(holds(vec![shared(lock(0, 1, 5)), shared(lock(1, 4, 9))]));
-        assert!(!holds(vec![shared(lock(0, 1, 5)), lock(1, 4, 9)]));
-        let refuses = |refusal| {
-            let (claimed, refused) = (vec![lock(0, 1, 5)], vec![refusal]);
-            LockHistory { claimed, refused, ..LockHistory::default() }.check(Some(2)).is_ok()
-        };
-        assert!(refuses(lock(1, 7, 9)) && !refuses(lock(1, 8, 9)) && !refuses(lock(0, 2, 3)));
     }
 }

@@ -434,7 +434,7 @@ fn make_cold(table: &str) -> String {
 
 /// Returns the SQL text of the single-statement operation `op`, with `$n` placeholders, and its
 /// parameters. `client` selects the key range for operations on a client's own rows.
-fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
+pub fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
     let first_key = i64::from(client) * KEYS_PER_CLIENT;
     let (sql, parameters) = match op {
         Op::Write { key, value } => {
@@ -591,7 +591,7 @@ fn schema(change: SchemaChange) -> &'static str {
 
 /// Substitutes literals for the placeholders in `sql`. It starts with the last one, so that `$1`
 /// does not match the beginning of `$10`.
-fn inline(sql: &str, parameters: &[Value]) -> String {
+pub fn inline(sql: &str, parameters: &[Value]) -> String {
     let mut text = sql.to_owned();
     for (k, value) in parameters.iter().enumerate().rev() {
         text = text.replace(&format!("${}", k + 1), &value.literal());
@@ -675,7 +675,7 @@ fn is_limit_error(op: Op, error: &ServerError, tight: TightLimit) -> bool {
 /// Converts the server's `error` for `op` into a definite failure, an unknown outcome, or a
 /// success if an earlier attempt already did the work. `tight` is the resource limit that the plan
 /// sets low, if any. Fails if the request cannot legitimately cause this error.
-fn classify_error(
+pub fn classify_error(
     op: Op,
     error: &ServerError,
     tight: Option<TightLimit>,
@@ -692,64 +692,5 @@ fn classify_error(
         _ if unknown => Ok(Response::Unknown { code, message }),
         _ if is_transient => Ok(Response::Failed { code, message, retry: true }),
         _ => Err(format!("{op:?} failed: {error}")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parameters_are_inlined() {
-        let (sql, parameters) = statement(3, Op::Transfer { from: 1, to: 4, amount: 7 });
-        assert_eq!(
-            inline(sql, &parameters),
-            "UPDATE accounts SET v = CASE WHEN k = 1 THEN v - 7 ELSE v + 7 END WHERE k IN (1, 4)"
-        );
-    }
-
-    #[test]
-    fn errors_are_classified_by_sqlstate() {
-        let error = |code: &str| {
-            let mut error = ServerError::default();
-            error.fields.insert(b'C', code.to_owned());
-            classify_error(Op::BankRead, &error, None)
-        };
-        assert!(matches!(error("40001"), Ok(Response::Failed { retry: true, .. })));
-        assert!(matches!(error("08007"), Ok(Response::Unknown { .. })));
-        assert!(error("XX000").is_err(), "an internal error is a failure");
-        assert!(error("42601").is_err(), "and so is a syntax error");
-        assert!(error("23505").is_err(), "and a unique violation in a read");
-        assert!(error("53200").is_err(), "and a memory error without a low limit");
-    }
-
-    #[test]
-    fn tight_limit_explains_only_matching_errors() {
-        let add = Op::Write { key: 1, value: 2 };
-        let delete = Op::ItemDelete { row: 1 };
-        let drop = Op::Schema { change: SchemaChange::DropIndex };
-        let read = Op::BankRead;
-        let is_explained = |tight: TightLimit, code: &str, op: Op, detail: &str| {
-            let fields = [(b'C', code.to_owned()), (b'D', detail.to_owned())].into();
-            let response = classify_error(op, &ServerError { fields }, Some(tight));
-            matches!(response, Ok(Response::Failed { retry: true, .. }))
-        };
-        let all = |tight, code| {
-            [add, delete, drop, read].map(|op| is_explained(tight, code, op, "exceed 85 %"))
-        };
-        assert_eq!(all(TightLimit::Rows, "53200"), [true, false, false, false]);
-        assert!(is_explained(
-            TightLimit::Rows,
-            "53200",
-            delete,
-            "9 more would exceed 95% of the limit."
-        ));
-        assert_eq!(all(TightLimit::Rows, "54000"), [false; 4]);
-        assert_eq!(all(TightLimit::Unreplicated, "53200"), [true, true, true, false]);
-        assert_eq!(all(TightLimit::Unreplicated, "54000"), [false; 4]);
-        assert_eq!(all(TightLimit::Message { bytes: 9 }, "53200"), [false; 4]);
-        assert_eq!(all(TightLimit::Statement, "53200"), [true; 4]);
-        assert_eq!(all(TightLimit::Statement, "54000"), [true; 4]);
-        assert_eq!(all(TightLimit::Statement, "XX000"), [false; 4]);
     }
 }

@@ -116,7 +116,7 @@ impl World<'_> {
     }
 
     /// Adds an endpoint in the data center `dc`, whose client starts at once, and returns its ID.
-    pub(super) fn add_endpoint(&mut self, dc: u8, client: Option<Client>) -> u16 {
+    pub fn add_endpoint(&mut self, dc: u8, client: Option<Client>) -> u16 {
         let (id, at_ns) = (self.endpoints.len() as u16, self.now_ns);
         self.endpoints.push(Endpoint { dc, wake_ns: at_ns, connection: None, client });
         self.queue.push(at_ns, SimEvent::ClientTimer { client: id, at_ns });

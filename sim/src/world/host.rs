@@ -90,7 +90,6 @@ pub struct Process {
     /// The connections that may have flushed bytes not yet reported to the process.
     pub unreported_connections: Vec<u32>,
     /// The checker that verifies that the simulator obeys the runtime interface's contract.
-    #[cfg(test)]
     pub contract: basalt_core::runtime::host_contract::Contract,
 }
 
@@ -105,7 +104,6 @@ impl Process {
             wake_check_ns: u64::MAX,
             is_woken: false,
             unreported_connections: Vec::new(),
-            #[cfg(test)]
             contract: Default::default(),
         }
     }

@@ -16,20 +16,20 @@
 mod clients;
 mod connections;
 mod disturbances;
-mod healing;
+pub mod healing;
 mod host;
 mod inject;
 pub mod operator;
-mod phases;
+pub mod phases;
 mod plugin_clients;
-mod power_loss;
-mod processes;
+pub mod power_loss;
+pub mod processes;
 mod shadow;
 mod spans;
 mod step_faults;
 mod turns;
 mod upgrades;
-mod upstreams;
+pub mod upstreams;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -198,7 +198,7 @@ pub struct World<'a> {
     shared: Rc<RefCell<Vec<Execution>>>,
     feed: SharedHistory,
     spans: Vec<Span>,
-    upstreams: upstreams::Upstreams,
+    pub upstreams: upstreams::Upstreams,
     /// The TCP ports of plugins, by host and incarnation.
     plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
     backup_workers: crate::copies::BackupWorkers,
@@ -214,7 +214,7 @@ pub struct World<'a> {
     /// The step faults that have started but not triggered, in the order in which they started.
     armed_steps: Vec<ArmedStep>,
     watched_calls: Vec<WatchedCall>,
-    disturbances: Disturbances,
+    pub disturbances: Disturbances,
     /// Whether a fault has filled a disk.
     has_filled_disk: bool,
     /// The highest commit index of each group at the last periodic state check.
@@ -235,12 +235,10 @@ pub struct World<'a> {
     event_log: Vec<String>,
     samples: u64,
     coverage: FaultCounts,
-    #[cfg(test)]
     pub recordings: Option<Recordings>,
 }
 
 /// The recorded inputs of every process of a run, each with its host, in the order of their starts.
-#[cfg(test)]
 pub type Recordings = Rc<RefCell<Vec<(u16, basalt_core::runtime::RecordingWriter)>>>;
 
 /// The result of a run.
@@ -355,7 +353,6 @@ impl<'a> World<'a> {
             event_log: Vec::new(),
             samples: 0,
             coverage: FaultCounts::default(),
-            #[cfg(test)]
             recordings: None,
             hosts,
             root,

@@ -644,7 +644,7 @@ impl World<'_> {
 
     /// Returns the instances that clients may connect to: the initial ones during setup, all of
     /// them in the fault phase, and then only the running ones that have healed.
-    pub(super) fn reachable(&self) -> Vec<u16> {
+    pub fn reachable(&self) -> Vec<u16> {
         let gone = |node: u16| {
             let is_permanent =
                 |fault: &Fault| fault.for_ms.is_none() && fault.unavailable_nodes().contains(&node);
@@ -661,7 +661,7 @@ impl World<'_> {
 
 /// Returns whether `views` show the expected number of replica sets for `instances` instances, all
 /// of them full except at most one.
-fn are_replica_sets_complete<'a>(
+pub fn are_replica_sets_complete<'a>(
     views: impl Iterator<Item = &'a GroupView>,
     copies: usize,
     instances: usize,
@@ -670,32 +670,4 @@ fn are_replica_sets_complete<'a>(
     let voters: BTreeMap<GroupId, usize> = voting.map(|view| (view.group, view.voters)).collect();
     let smaller = voters.values().filter(|voters| **voters != copies).count();
     voters.len() == instances.div_ceil(copies) && smaller <= 1
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::follower_view;
-
-    #[test]
-    fn setup_does_not_dial_an_instance_that_joins_late() {
-        let mut plan = crate::tests::plan_of(&[Feature::Registers, Feature::Replicated], 2);
-        plan.faults = vec![Fault::new(FaultKind::LateJoin, 0, 1, &[1])];
-        assert!(!World::new(&plan, None, &[]).reachable().contains(&1));
-    }
-
-    #[test]
-    fn only_one_replica_set_may_be_smaller() {
-        let formed = |members: &[(u64, usize)], copies: usize| {
-            let view =
-                |&(group, voters)| GroupView { group: GroupId(group), voters, ..follower_view() };
-            let views: Vec<GroupView> = members.iter().map(view).collect();
-            are_replica_sets_complete(views.iter(), copies, views.len())
-        };
-        assert!(formed(&[(1, 3), (1, 3), (1, 3), (2, 1)], 3));
-        assert!(!formed(&[(1, 1), (2, 1), (3, 1), (4, 1)], 3), "each alone");
-        assert!(!formed(&[(1, 2), (1, 2), (2, 2), (2, 2)], 3), "two by two");
-        assert!(formed(&[(1, 2), (1, 2), (2, 1)], 2));
-        assert!(formed(&[(1, 1), (2, 1)], 1));
-    }
 }

@@ -28,10 +28,9 @@ impl World<'_> {
         let mut seed = [0; 32];
         self.root.fork(&name).fill(&mut seed);
         machine.process = Some(Process::new(Basalt::boot(&machine.config, seed)));
-        #[cfg(test)]
         if let Some(recordings) = &self.recordings {
-            let writer = crate::basalt::config(&machine.config).begin_recording(seed).unwrap();
-            recordings.borrow_mut().push((host, writer));
+            let writer = crate::basalt::config(&machine.config).begin_recording(seed);
+            recordings.borrow_mut().push((host, writer.expect("the configuration is valid")));
         }
         machine.started_ns = self.now_ns;
         self.monitor.process_started(host);
@@ -138,7 +137,7 @@ impl World<'_> {
     }
 
     /// Returns whether the plan contains a fault that justifies `host` stopping for `reason`.
-    fn explains_stop(&self, host: u16, reason: &StopReason) -> bool {
+    pub fn explains_stop(&self, host: u16, reason: &StopReason) -> bool {
         let mut faults = self.plan.faults.iter();
         let has_groups = !self.hosts[usize::from(host)].views.is_empty();
         match reason {
@@ -168,37 +167,5 @@ impl World<'_> {
         if self.hosts[usize::from(host)].incarnation == incarnation {
             self.boot(host);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_core::runtime::DiskError;
-
-    use super::*;
-    use crate::feature::Feature;
-    use crate::plan::Fault;
-    use crate::tests::plan_of;
-
-    #[test]
-    fn instance_may_stop_only_for_a_planned_fault() {
-        let plan = plan_of(&[Feature::Registers, Feature::Replicated], 2);
-        let explains = |kind, nodes: &[u16], reason: &StopReason| {
-            let faults = vec![Fault::new(kind, 0, 1, nodes)];
-            let plan = crate::plan::Plan { faults, ..plan.clone() };
-            World::new(&plan, None, &[]).explains_stop(0, reason)
-        };
-        let error = DiskError { kind: DiskErrorKind::Io, message: "I/O error".to_owned() };
-        let failed = StopReason::DiskFailed(error);
-        assert!(explains(FaultKind::DiskFull, &[1, 0], &failed));
-        assert!(!explains(FaultKind::DiskFull, &[1], &failed), "another instance's disk");
-        assert!(!explains(FaultKind::ProcessKill, &[0], &failed));
-        let refused = StopReason::Rejected("another cluster".to_owned());
-        assert!(
-            explains(FaultKind::Expel, &[1], &refused)
-                && explains(FaultKind::ProcessWiped, &[1], &refused)
-        );
-        assert!(!explains(FaultKind::DiskFull, &[0], &refused));
-        assert!(explains(FaultKind::NetDelay, &[0], &StopReason::Shutdown));
     }
 }

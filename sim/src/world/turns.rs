@@ -94,10 +94,10 @@ impl World<'_> {
             if let Some(record) = &mut self.recorder {
                 record(self.now_ns, host, format!("{event:?}"));
             }
-            #[cfg(test)]
             process.contract.event(now, &event).expect("the simulator obeys the runtime contract");
-            #[cfg(test)]
-            write_recording(&self.recordings, host, |writer| writer.event(now, &event).unwrap());
+            write_recording(&self.recordings, host, |writer| {
+                writer.event(now, &event).expect("an event can be recorded")
+            });
             process.node.instance.step(now, event, &mut effects);
         }
         process.node.instance.end_turn(now, &mut effects);
@@ -106,12 +106,9 @@ impl World<'_> {
         let healthy_ns = TURN_NS + events_ns + work.cost_ns();
         let cost_ns = healthy_ns * machine.cpu_factor * machine.base_cpu_factor;
         process.busy_until_ns = self.now_ns + cost_ns;
-        #[cfg(test)]
-        {
-            effects.iter().for_each(|effect| process.contract.effect(effect));
-            process.contract.end_turn();
-            write_recording(&self.recordings, host, |writer| writer.end_turn(now, &effects));
-        }
+        effects.iter().for_each(|effect| process.contract.effect(effect));
+        process.contract.end_turn();
+        write_recording(&self.recordings, host, |writer| writer.end_turn(now, &effects));
         process.inbox = events;
         self.monitor.check_turn(host, &work);
         self.check_groups(host);
@@ -344,12 +341,13 @@ impl World<'_> {
 }
 
 /// Calls `write` with the recording of the current process of `host`, if the run makes recordings.
-#[cfg(test)]
 fn write_recording(
     recordings: &Option<super::Recordings>,
     host: u16,
     write: impl FnOnce(&mut basalt_core::runtime::RecordingWriter),
 ) {
     let Some(recordings) = recordings else { return };
-    write(&mut recordings.borrow_mut().iter_mut().rfind(|(own, _)| *own == host).unwrap().1);
+    let mut recordings = recordings.borrow_mut();
+    let newest = recordings.iter_mut().rfind(|(own, _)| *own == host);
+    write(&mut newest.expect("the process has started").1);
 }

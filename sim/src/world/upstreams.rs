@@ -24,7 +24,7 @@ const UPSTREAM: u64 = 1 << 63;
 pub(super) type Upstreams = BTreeMap<u16, Option<Upstream>>;
 
 /// A connection of the current process of `host`.
-pub(super) struct Upstream {
+pub struct Upstream {
     host: u16,
     id: u64,
     is_open: bool,
@@ -107,7 +107,7 @@ impl World<'_> {
     }
 
     /// Starts to connect to a random instance. Returns `false` if there are too many connections.
-    fn connect_upstream(&mut self, host: u16, number: u64) -> bool {
+    pub fn connect_upstream(&mut self, host: u16, number: u64) -> bool {
         let mut rng = self.root.fork(&format!("upstream/{}/{number}", self.now_ns));
         let node = rng.choose(&self.reachable()).copied().unwrap_or_default();
         let Some((&client, free)) = self.upstreams.iter_mut().find(|(_, slot)| slot.is_none())
@@ -163,23 +163,5 @@ impl World<'_> {
     fn close_upstream(&mut self, client: u16) {
         self.upstreams.insert(client, None);
         self.perform_action(client, ClientAction::Close);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::check::Period;
-
-    #[test]
-    fn publisher_participates_in_the_requests_of_its_subscriber() {
-        let plan = crate::tests::plan_of(&[Feature::Registers, Feature::Replicated], 2);
-        let mut world = World::new(&plan, None, &[]);
-        let client = world.add_endpoint(0, None);
-        world.upstreams.insert(client, None);
-        // No machine has this ID, so the random publisher is another instance.
-        let (subscriber, during) = (u16::MAX, Period { from_ns: 0, until_ns: 0 });
-        assert!(world.connect_upstream(subscriber, 1));
-        assert_eq!(world.disturbances.participants([subscriber].into(), during).len(), 2);
     }
 }

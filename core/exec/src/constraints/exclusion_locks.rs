@@ -35,7 +35,7 @@ const KEY_PREFIX: [u8; 2] = [0xff, 0xff];
 /// The size of a group: the prefix, the index ID and the hash of the equal columns.
 const GROUP_BYTES: usize = KEY_PREFIX.len() + 4 + 8;
 /// The number of leading bytes of a bound's encoded value that an extent keeps.
-const VALUE_BYTES: usize = 24;
+pub const VALUE_BYTES: usize = 24;
 /// The size of a bound: its value, and its position relative to that value.
 const BOUND_BYTES: usize = VALUE_BYTES + 1;
 /// The size of an extent: one of the tags below, and two bounds or one value.
@@ -51,7 +51,7 @@ const AT_VALUE: u8 = 1;
 const AFTER_VALUE: u8 = 2;
 
 /// Returns the key of the whole group in which the equal columns of `index` have this `hash`.
-pub(crate) fn group(index: IndexId, hash: u64) -> Vec<u8> {
+pub fn group(index: IndexId, hash: u64) -> Vec<u8> {
     [&KEY_PREFIX[..], &index.0.to_be_bytes(), &hash.to_be_bytes()].concat()
 }
 
@@ -62,7 +62,7 @@ pub fn group_of(key: &[u8]) -> &[u8] {
 
 /// Returns the keys for a row in `group`. Each of the `columns` has an operator, a type and a
 /// non-null value. A row with an empty range cannot conflict, and has no key.
-pub(crate) fn keys<'v>(
+pub fn keys<'v>(
     group: Vec<u8>,
     columns: impl Iterator<Item = (&'v str, SqlType, &'v Datum)>,
 ) -> SqlResult<Vec<Vec<u8>>> {
@@ -203,60 +203,4 @@ pub fn may_conflict(first: &[u8], second: &[u8]) -> bool {
             _ => true,
         }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_types::range::RangeRelation;
-    use basalt_types::{Numeric, SqlType};
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Returns ranges of small numbers, which are too long for an extent if `is_long` is set.
-    fn ranges(is_long: bool) -> impl Strategy<Value = Vec<Bounds>> {
-        let bound = move || {
-            (proptest::option::weighted(0.9, 0..6), any::<bool>()).prop_map(
-                move |(digit, holds)| {
-                    let head = if is_long { "1".repeat(4 * VALUE_BYTES) } else { String::new() };
-                    let number = |digit| Numeric::parse(&format!("{head}{digit}")).unwrap();
-                    Bound::new(digit.map(|digit| Datum::Numeric(number(digit))), holds)
-                },
-            )
-        };
-        (bound(), bound()).prop_filter_map("the bounds are inverted", |(lower, upper)| {
-            Some(vec![Bounds::new(lower, upper).ok()??])
-        })
-    }
-
-    fn locks_conflict(operator: &str, pair: [&[Bounds]; 2]) -> bool {
-        let [first, second] = pair.map(|ranges| {
-            let value = range::to_datum(ranges.to_vec());
-            let column = (operator, SqlType::NumRange, &value);
-            let key = keys(group(IndexId(1), 2), [column].into_iter()).unwrap().remove(0);
-            assert!(may_conflict(&key, group_of(&key)));
-            key
-        });
-        candidates(&first, depth(&second).unwrap()).contains(&second)
-            && may_conflict(&first, &second)
-    }
-
-    proptest! {
-        #[test]
-        fn short_ranges_conflict_only_if_they_overlap(a in ranges(false), b in ranges(false)) {
-            let overlap = range::has_relation(&a, &b, RangeRelation::Overlaps);
-            assert_eq!(locks_conflict("&&", [&a, &b]), overlap);
-            assert_eq!(locks_conflict("<>", [&a, &b]), a != b);
-        }
-
-        #[test]
-        fn no_conflict_is_missed(
-            (a, b) in any::<bool>().prop_flat_map(|is_long| (ranges(is_long), ranges(is_long))),
-        ) {
-            let relations = [("&&", RangeRelation::Overlaps), ("-|-", RangeRelation::Adjacent)];
-            for (operator, relation) in relations {
-                assert!(locks_conflict(operator, [&a, &b]) || !range::has_relation(&a, &b, relation));
-            }
-        }
-    }
 }

@@ -11,7 +11,7 @@ pub(super) mod cte;
 pub(super) mod cursor_locks;
 pub(super) mod distinct;
 pub(super) mod gate;
-mod hash_table;
+pub mod hash_table;
 pub(super) mod interleaving;
 pub(super) mod join;
 mod key_ranges;

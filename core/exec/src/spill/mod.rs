@@ -4,7 +4,7 @@ pub(super) mod external_sort;
 pub(super) mod key_set;
 pub(super) mod record_queue;
 pub(super) mod row_store;
-mod spill_file;
+pub mod spill_file;
 pub mod spool;
 
 use std::task::Poll;

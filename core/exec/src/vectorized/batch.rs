@@ -21,7 +21,7 @@ use crate::time_slice::SLICE_STEPS;
 
 /// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
 /// paths.
-pub const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
+pub const BATCH_ROWS_MIN: usize = 16;
 
 /// The greatest number of bytes that are allocated for rows that a scan has yet to find.
 const PRESIZED_BYTES_MAX: usize = 2_048;

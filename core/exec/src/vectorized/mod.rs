@@ -13,8 +13,6 @@
 mod batch;
 mod eval;
 pub mod key_filter;
-#[cfg(test)]
-mod tests;
 mod vector;
 
 pub use batch::{BATCH_ROWS_MIN, Batch, JoinedRows, RowCopies, ScannedRows, try_vectorized};

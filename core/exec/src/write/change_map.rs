@@ -21,7 +21,7 @@ use basalt_types::byte_arena::ByteArena;
 use bytes::Bytes;
 
 /// The maximum number of changes in a leaf.
-const LEAF_CHANGES: usize = if cfg!(test) { 4 } else { 64 };
+pub const LEAF_CHANGES: usize = 64;
 
 /// The net change of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -198,44 +198,5 @@ impl BucketLeaves {
         }
         let leaf = self.earlier.partition_point(precedes_key);
         (leaf, self.leaf(leaf).binary_search_by(|change| compare(&change.key, key)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn matches_an_ordered_map(
-            keys in vec((0..3_u16, vec(0..4_u8, 0..4)), 0..200),
-            limit in 1..20_usize,
-        ) {
-            let (mut map, mut model) = (ChangeMap::default(), BTreeMap::new());
-            for (row, (bucket, key)) in (0..).zip(keys) {
-                let bucket = BucketId(bucket);
-                let found = map.get(bucket, &key).and_then(|change| change.unchecked_row);
-                map.entry(bucket, &key).unchecked_row = Some(row);
-                map.note_unchecked();
-                assert_eq!(found, model.insert((bucket, Bytes::from(key)), row));
-            }
-            assert_eq!(map.count(), model.len());
-            let (mut unchecked, mut popped) = (Vec::new(), Vec::new());
-            while map.has_unchecked() {
-                let keys = map.take_unchecked(limit);
-                assert!(keys.len() < limit + LEAF_CHANGES);
-                unchecked.extend(keys.into_iter().map(|new| ((new.bucket, new.key), new.row)));
-            }
-            while let Some((bucket, leaf)) = map.pop_leaf() {
-                popped.extend(leaf.into_iter().map(|change| (bucket, change.key)));
-            }
-            assert!(popped.iter().eq(model.keys()));
-            assert_eq!(unchecked, Vec::from_iter(model));
-        }
     }
 }

@@ -116,18 +116,18 @@ type ReplacedVersion = (u32, Option<Bytes>);
 /// The dependency graph of the changes that need ranks, and the state of its depth-first search.
 #[derive(Default)]
 pub struct Dependencies {
-    changes: BTreeMap<u32, Node>,
+    pub changes: BTreeMap<u32, Node>,
     /// The row versions that later changes have replaced, by primary key.
-    versions: BTreeMap<(BucketId, Bytes), Vec<ReplacedVersion>>,
-    version_bytes: usize,
-    path: Vec<u32>,
+    pub versions: BTreeMap<(BucketId, Bytes), Vec<ReplacedVersion>>,
+    pub version_bytes: usize,
+    pub path: Vec<u32>,
     /// The last change from which the search has started.
-    root: u32,
-    next_rank: u32,
+    pub root: u32,
+    pub next_rank: u32,
 }
 
 #[derive(Default)]
-struct Node {
+pub struct Node {
     /// The changes that must precede this one, and that the search has yet to follow.
     predecessors: Vec<u32>,
     is_move: bool,
@@ -311,16 +311,3 @@ wire_enum!(RowOrder {
     1 = Unknown,
     2 = Ranked(write),
 });
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranks_are_freed_a_few_at_a_time() {
-        let changes = (1..=130).map(|number| (number, Node::default())).collect();
-        let graph = Dependencies { changes, ..Dependencies::default() };
-        let mut order = ChangeOrder::Decoded(Box::new(graph));
-        assert_eq!(Vec::from_iter(std::iter::from_fn(|| order.free_some())), [64, 64, 2]);
-    }
-}

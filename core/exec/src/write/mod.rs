@@ -25,7 +25,7 @@
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
 pub(crate) mod change_list;
-mod change_map;
+pub mod change_map;
 pub mod change_order;
 pub(super) mod exclusion;
 mod exclusions;

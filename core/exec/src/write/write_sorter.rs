@@ -21,7 +21,7 @@ const BLOCK_BYTES_MIN: usize = 512;
 const BLOCK_BYTES_MAX: usize = 8 << 10;
 /// The number of writes, and their size in bytes, at which a sorted run ends. They bound the time of
 /// one step.
-const RUN_WRITES: usize = if cfg!(test) { 8 } else { 8_192 };
+const RUN_WRITES: usize = 8_192;
 const RUN_BYTES: usize = 1 << 20;
 /// The number of key bytes in the integer by which a write is sorted. The rest is its position.
 const ABBREVIATED_BYTES: usize = 12;
@@ -186,49 +186,4 @@ fn abbreviate(key: &[u8]) -> u128 {
     let (mut bytes, length) = ([0; size_of::<u128>()], key.len().min(ABBREVIATED_BYTES));
     bytes[..length].copy_from_slice(&key[..length]);
     u128::from_be_bytes(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_base::{BucketId, TableId};
-    use basalt_types::RowWrite;
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn write() -> impl Strategy<Value = RowWrite> {
-        let row = prop_oneof![8 => 0..150_usize, 1 => 5_000..10_000_usize];
-        let (bucket, prefix) =
-            (prop_oneof![0..3_u16, Just(2_999)], prop_oneof![Just(0_usize), Just(11)]);
-        (bucket, prefix, vec(0..3_u8, 0..4), prop::option::of(row)).prop_map(
-            |(bucket, prefix, key, row)| RowWrite {
-                table: TableId(1),
-                bucket: BucketId(bucket),
-                key: [vec![0; prefix], key].concat().into(),
-                row: row.map(|length| vec![length as u8; length].into()),
-            },
-        )
-    }
-
-    proptest! {
-        #[test]
-        fn matches_a_sort(mut writes in vec(write(), 0..200), limit in 1..30_usize) {
-            let (mut sorter, mut found) = (WriteSorter::default(), Vec::new());
-            for write in WriteBlock::of(&writes).writes() {
-                sorter.push(&write);
-            }
-            while sorter.bytes() > 0 {
-                let mut block = BlockBuilder::default();
-                while !sorter.drain(&mut block, limit, 8_000) {}
-                assert!((1..=limit).contains(&block.len()));
-                found.extend(block.finish().to_row_writes());
-            }
-            assert!(found.is_sorted_by(|a, b| a.place() <= b.place()));
-            for list in [&mut found, &mut writes] {
-                list.sort_by(|a, b| (a.place(), &a.row).cmp(&(b.place(), &b.row)));
-            }
-            assert_eq!(found, writes);
-        }
-    }
 }

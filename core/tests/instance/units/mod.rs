@@ -9,6 +9,7 @@ mod backup_service;
 mod catalog;
 mod config;
 mod engine;
+mod exec;
 mod follower;
 mod governor;
 mod hba;

@@ -17,9 +17,9 @@ pub type SharedHistory = Rc<RefCell<CommittedHistory>>;
 #[derive(Debug, Default)]
 pub struct CommittedHistory {
     /// The state from each position on at which one is known to begin.
-    states: BTreeMap<u64, Rc<Tables>>,
+    pub states: BTreeMap<u64, Rc<Tables>>,
     /// The first and last positions of the ranges in which `states` has every change.
-    ranges: BTreeMap<u64, u64>,
+    pub ranges: BTreeMap<u64, u64>,
     /// The restored backups, each with its name and position.
     pub copies: Vec<(String, u64, Rc<Tables>)>,
     /// The reads of the live copy, each with the positions of the copy before and after it. The copy
@@ -91,50 +91,5 @@ impl CommittedHistory {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn counter(version: i64) -> Tables {
-        [(("counter".to_owned(), 1), [version, 0])].into()
-    }
-
-    /// Returns a history in which the counter has the version `k` from the position `10 * k` on.
-    fn history() -> CommittedHistory {
-        let mut history = CommittedHistory::default();
-        (1..=3).for_each(|k| history.record(10 * k, &counter(k as i64).into()).unwrap());
-        history.cover(10, 35);
-        history
-    }
-
-    #[test]
-    fn copies_must_match_the_history() {
-        let copies = |position, version| {
-            CommittedHistory {
-                copies: vec![(String::new(), position, counter(version).into())],
-                ..history()
-            }
-            .check()
-            .is_ok()
-        };
-        assert!(copies(19, 1) && copies(20, 2) && copies(36, 9));
-        assert!(!copies(19, 2) && !copies(20, 1));
-        let is_live_read = |positions, version| {
-            let live_reads = vec![(positions, counter(version).into())];
-            CommittedHistory { live_reads, ..history() }.check().is_ok()
-        };
-        assert!(is_live_read([10, 30], 1) && is_live_read([10, 30], 3));
-        assert!(!is_live_read([10, 30], 2) && !is_live_read([20, 20], 1));
-        let mirrors = |versions: &[i64]| {
-            let reads = versions.iter().copied().map(counter).collect();
-            CommittedHistory { mirrored: [("counter".to_owned(), reads)].into(), ..history() }
-                .check()
-                .is_ok()
-        };
-        assert!(mirrors(&[1, 1, 3]) && !mirrors(&[2, 1]) && !mirrors(&[4]));
-        assert!(history().record(20, &counter(3).into()).is_err());
     }
 }

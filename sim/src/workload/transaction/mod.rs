@@ -15,8 +15,8 @@
 //! The history stores the reads as [`Rows`](super::Rows), with one entry per element.
 //! [`Transaction::micro_ops`] reassembles them into lists.
 
-mod driver;
-mod generate;
+pub mod driver;
+pub mod generate;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ pub use generate::{add_long_updates, add_slow_transactions, generate_transaction
 
 /// The history's record of one list element that a transaction read, as (step index × `LISTS` +
 /// list key, element). An element of `None` means that the list had no row.
-type Row = (i64, Option<i64>);
+pub type Row = (i64, Option<i64>);
 
 /// The maximum number of steps in a transaction.
 pub const STEPS_MAX: usize = 8;
@@ -287,7 +287,7 @@ impl Transaction {
 
     /// Returns whether the effect of the step at `index` has not been rolled back before step
     /// `until`.
-    fn survives(&self, index: usize, until: usize) -> bool {
+    pub fn survives(&self, index: usize, until: usize) -> bool {
         let back_to = |at: usize| self.savepoint(at).unwrap_or(at);
         let mut later = self.steps().take(until).skip(index + 1);
         !later.any(|(at, step)| step == Step::RollBack && back_to(at) < index)
@@ -311,112 +311,17 @@ impl Transaction {
 const INTENTIONAL_ROLLBACK: &str = "ROLLBACK";
 
 /// Returns the history entry that records that the step at `index` saw `element` in list `key`.
-fn element_seen(index: usize, key: u8, element: i64) -> Row {
+pub fn element_seen(index: usize, key: u8, element: i64) -> Row {
     (index as i64 * i64::from(LISTS) + i64::from(key), Some(element))
 }
 
 /// Returns the history entry that records that the append step at `index` found no row for list
 /// `key`.
-fn missing(index: usize, key: u8) -> Row {
+pub fn missing(index: usize, key: u8) -> Row {
     (element_seen(index, key, 0).0, None)
 }
 
 fn list_seen(rows: &[Row], index: usize, key: u8) -> impl Iterator<Item = i64> {
     let (wanted, _) = missing(index, key);
     rows.iter().filter(move |(at, _)| *at == wanted).filter_map(|(_, element)| *element)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(key: u8, list: &[i64]) -> MicroOp {
-        MicroOp::Read { key, list: Some(list.to_vec()) }
-    }
-
-    #[test]
-    fn rolled_back_appends_are_omitted_from_micro_ops() {
-        use Step::{Append, Read, RollBack, Savepoint};
-        let steps =
-            [Append(3), Savepoint, Append(3), Read(3), RollBack, Append(3), Read(3), Savepoint];
-        let transaction = Transaction::block(100, &steps);
-        let seen = |index, list: &[i64]| {
-            list.iter().map(|element| element_seen(index, 3, *element)).collect::<Vec<Row>>()
-        };
-        let rows = [seen(3, &[7, 100, 102]), seen(6, &[7, 100, 105])].concat();
-        assert_eq!(transaction.check_own_writes(&rows), Ok(()));
-        let append = |element| MicroOp::Append { key: 3, element };
-        assert_eq!(
-            transaction.micro_ops(Some(&rows)),
-            [append(100), read(3, &[7, 100]), append(105), read(3, &[7, 100, 105])]
-        );
-        let unknown = MicroOp::Read { key: 3, list: None };
-        assert_eq!(
-            transaction.micro_ops(None),
-            [append(100), unknown.clone(), append(105), unknown],
-            "the invocation"
-        );
-        let still_there = [seen(3, &[7, 100, 102]), seen(6, &[7, 100, 102, 105])].concat();
-        assert!(transaction.check_own_writes(&still_there).is_err());
-        assert_eq!(transaction.micro_ops(Some(&still_there))[3], read(3, &[7, 100, 102, 105]));
-        let never_there = [seen(3, &[7, 100]), seen(6, &[7, 100, 105])].concat();
-        assert!(transaction.check_own_writes(&never_there).is_err());
-    }
-
-    #[test]
-    fn rollback_goes_to_the_latest_savepoint_only() {
-        use Step::{Append, RollBack, Savepoint};
-        let steps = [Savepoint, Append(1), Savepoint, Append(1), RollBack, Append(1)];
-        let transaction = Transaction::block(100, &steps);
-        let held = [1, 3, 5].map(|index| transaction.survives(index, STEPS_MAX));
-        assert_eq!(held, [true, false, true]);
-        assert!(transaction.survives(3, 4), "in effect until the rollback");
-    }
-
-    #[test]
-    fn release_exposes_the_previous_savepoint() {
-        use Step::{Append, Release, RollBack, Savepoint};
-        let steps = [Savepoint, Append(1), Savepoint, Append(1), Release, Append(1), RollBack];
-        let held = |steps: &[Step], indexes: &[usize]| -> Vec<bool> {
-            indexes
-                .iter()
-                .map(|index| Transaction::block(100, steps).survives(*index, STEPS_MAX))
-                .collect()
-        };
-        assert_eq!(held(&steps, &[1, 3, 5]), [false, false, false]);
-        let steps = [Append(1), Savepoint, Append(1), Savepoint, RollBack, Release, Append(1)];
-        assert_eq!(held(&steps, &[0, 2, 6]), [true, true, true]);
-    }
-
-    #[test]
-    fn detects_transactions_that_lock_their_only_row() {
-        use Step::{Append, Lock, Read, ReadAll, Savepoint};
-        let locks_only_row = |steps: &[Step]| Transaction::block(100, steps).locks_its_only_row();
-        assert!(locks_only_row(&[Lock(1), Read(1), Savepoint, Append(1)]));
-        assert!(!locks_only_row(&[Read(1), Lock(1), Append(1)]));
-        assert!(!locks_only_row(&[Lock(1), Append(2)]));
-        assert!(!locks_only_row(&[Lock(1), ReadAll]));
-        assert!(!locks_only_row(&[Lock(SETUP_LISTS)]), "the row may not exist");
-    }
-
-    #[test]
-    fn renew_reads_the_group_and_then_appends() {
-        let transaction = Transaction::block(100, &[Step::Renew(1)]);
-        let rows = [element_seen(0, 1, 7), element_seen(0, 4, 9)];
-        let micro_ops = transaction.micro_ops(Some(&rows));
-        let groups = usize::from(LISTS).div_ceil(usize::from(LIST_GROUPS));
-        assert_eq!(micro_ops[..2], [read(1, &[7]), read(4, &[9])]);
-        assert_eq!(micro_ops.last(), Some(&MicroOp::Append { key: 1, element: 100 }));
-        assert!(micro_ops.len() <= groups + 1, "{micro_ops:?}");
-    }
-
-    #[test]
-    fn missing_list_is_read_as_empty() {
-        let transaction = Transaction::block(100, &[Step::ReadRange(4, 6), Step::Append(5)]);
-        let rows = vec![element_seen(0, 4, 9), missing(1, 5)];
-        assert_eq!(
-            transaction.micro_ops(Some(&rows)),
-            [read(4, &[9]), read(5, &[]), read(5, &[]), MicroOp::Append { key: 5, element: 101 }]
-        );
-    }
 }

@@ -1,9 +1,11 @@
 //! Tests of the oracle with histories of a pretended cluster that has planted bugs.
 
+use basalt_sim::oracle::*;
+use basalt_sim::workload::program::{
+    Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory,
+};
 use basalt_sqlgen::program::audit::{Audience, catalog_queries};
-use basalt_sqlgen::program::{Namespace, Request};
-
-use super::*;
+use basalt_sqlgen::program::{Namespace, Purpose, Request};
 
 const CREATE: &str = "create table t (id int4 primary key)";
 const READ: &str = "select id from t";

@@ -1,19 +1,20 @@
 //! Records simulated processes in the same way as real ones, and tests that they replay exactly and
 //! that tampering is detected.
 
-use std::io::Cursor;
+use std::io::{Cursor, Read};
 
 use basalt_core::Msg;
-use basalt_core::runtime::probe::{self, Canary};
+use basalt_core::replay::Replay;
+use basalt_core::runtime::probe::Canary;
 use basalt_core::runtime::{
     DiskError, DiskErrorKind, Event, Inspect, Now, RecordingHeader, RecordingReader,
-    RecordingWriter,
+    RecordingWriter, probe,
 };
+use basalt_sim::feature::Feature;
+use basalt_sim::replay::*;
+use basalt_sim::world::{Recordings, World};
 
-use super::*;
-use crate::feature::Feature;
-use crate::tests::plan_of;
-use crate::world::{Recordings, World};
+use crate::runs::plan_of;
 
 /// Runs a seed and returns the recording of every process, including those ended by kills and power
 /// failures.

@@ -1,4 +1,12 @@
-use super::*;
+//! Tests of [`basalt_sim::disk`].
+
+use std::collections::BTreeSet;
+
+use basalt_core::runtime::{
+    DiskErrorKind, DiskOk, DiskOp, DiskResult, FileId, OpenMode, Rng, Sync,
+};
+use basalt_sim::disk::*;
+use bytes::Bytes;
 
 const F: FileId = FileId(1);
 const LOSE_ALL_ORDERS: [WriteSurvival; 2] = [WriteSurvival::Prefix, WriteSurvival::Any];

@@ -1,6 +1,7 @@
 //! Checks that vectorized expression evaluation matches row-at-a-time evaluation.
 
 use basalt_base::SqlResult;
+use basalt_exec::vectorized::*;
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::tree::CaseArm;
@@ -8,8 +9,6 @@ use basalt_expr::{CompareOp, Expr, function};
 use basalt_types::datetime::DAY_MICROS;
 use basalt_types::{Datum, Numeric, RowLayout, SqlType};
 use proptest::prelude::*;
-
-use super::*;
 
 const TYPES: [SqlType; 10] = [
     SqlType::Int4,

@@ -3,17 +3,17 @@
 
 use std::process::Command;
 
-use crate::check::{Check, Waiver::Unavailable};
-use crate::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
-use crate::faults::FaultKind;
-use crate::feature::Feature::{self, *};
-use crate::generator::generate;
-use crate::plan::{Fault, Limit, Plan, Recipe};
-use crate::run::{Verdict, run};
-use crate::shrink::{ShrinkLimits, shrink};
-use crate::workload::wire::DEGRADED;
-use crate::workload::{Entry, Op, Outcome};
-use crate::world::SERVED_DURING_FAULT;
+use basalt_sim::check::{Check, Waiver::Unavailable};
+use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
+use basalt_sim::faults::FaultKind;
+use basalt_sim::feature::Feature::{self, *};
+use basalt_sim::generator::generate;
+use basalt_sim::plan::{Fault, Limit, Plan, Recipe};
+use basalt_sim::run::{Verdict, run};
+use basalt_sim::shrink::{ShrinkLimits, shrink};
+use basalt_sim::workload::wire::DEGRADED;
+use basalt_sim::workload::{Entry, Op, Outcome};
+use basalt_sim::world::SERVED_DURING_FAULT;
 
 /// Returns a plan for the database that has only `features`.
 pub(crate) fn plan_of(features: &[Feature], seed: u64) -> Plan {
@@ -44,10 +44,13 @@ fn the_database_passes() {
     let on_result = |plan: &Plan, verdict: &Verdict| {
         if verdict.failure.is_some() {
             let nowhere = std::path::Path::new("no bundle is written");
-            failures.lock().unwrap().push(crate::failure_report::describe(plan, verdict, nowhere));
+            failures
+                .lock()
+                .unwrap()
+                .push(basalt_sim::failure_report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = crate::sweep::sweep(0..32, &make, 2, Some(&child_command), &on_result);
+    let summary = basalt_sim::sweep::sweep(0..32, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.acknowledged > 5_000, "{}", summary.last_line());
@@ -349,7 +352,7 @@ fn follower_that_is_rolled_back_rejoins() {
 /// Builds the command that runs this test binary as the child process of the determinism check.
 fn child_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test has a path"));
-    command.args(["--exact", "tests::repeats_a_plan_when_asked_to", "--nocapture"]);
+    command.args(["--exact", "runs::repeats_a_plan_when_asked_to", "--nocapture"]);
     command.env_clear().env("BASALT_SIM_ECHO", serde_json::to_string(&window).unwrap());
     command
 }
