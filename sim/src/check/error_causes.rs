@@ -539,7 +539,11 @@ impl ErrorCauses {
         if overlaps_write
             && !is_read_only
             && matches!(claim, Claim::Write | Claim::Cycle)
-            && request.op.is_none_or(|op| self.can_conflict(request, op, faults))
+            && request.op.is_none_or(|op| {
+                // A transfer in two statements locks its rows in another order than one in one.
+                matches!((claim, op), (Claim::Cycle, Op::Transfer { .. }))
+                    || self.can_conflict(request, op, faults)
+            })
         {
             Some(Waiver::Conflict)
         } else if blames_schema && self.overlaps_schema_change(request, faults)
