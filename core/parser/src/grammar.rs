@@ -45,12 +45,31 @@ use crate::ddl_options;
 use crate::table_ast::TableStmt;
 use crate::token_cursor::Cursor;
 
+/// Fails with `42601` for words before `INDEX` that sqlparser would accept and ignore.
+fn reject_index_modifiers(cursor: &mut Cursor<'_>) -> SqlResult<()> {
+    const MODIFIERS: [&str; 7] =
+        ["OR", "ALTER", "GLOBAL", "LOCAL", "TEMP", "TEMPORARY", "TRANSIENT"];
+    let is_at = |at, words: &[&str]| words.iter().any(|word| cursor.peek_keywords_at(at, &[word]));
+    if !is_at(0, &["CREATE"]) {
+        return Ok(());
+    }
+    let count = (1..).take_while(|at| is_at(*at, &MODIFIERS)).count();
+    if count == 0 || !is_at(1 + count, &["INDEX", "UNIQUE"]) {
+        return Ok(());
+    }
+    let is_global = is_at(1, &["GLOBAL"]);
+    cursor.advance();
+    let error = cursor.unexpected();
+    Err(if is_global { error.with_hint("Use CREATE INDEX ... WITH (global).") } else { error })
+}
+
 /// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
 /// if the statement is left to sqlparser.
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     if let Some(feature) = unsupported::statement(cursor) {
         return Err(SqlError::unsupported(feature));
     }
+    reject_index_modifiers(cursor)?;
     if let Some(stmt) = session::parse(cursor)? {
         return Ok(Some(Stmt::Session(stmt)));
     }
