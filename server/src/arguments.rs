@@ -59,7 +59,7 @@ pub enum Command {
     Backup(BackupArguments),
     /// Load a backup into a new cluster, or one of its databases into any cluster
     Restore(RestoreArguments),
-    /// Print the ALTER TABLE statements that keep the most transactions on one replica set
+    /// Recommend distribution keys and global indexes, and predict their speedup
     Advise(AdviseArguments),
     /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),

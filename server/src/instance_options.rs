@@ -242,6 +242,13 @@ pub fn instance_directories(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     std::iter::once(data_dir.to_owned()).chain(numbered).filter(|path| holds_instance(path))
 }
 
+/// Returns the directories of the instances that an earlier start with more cores has created.
+pub fn unstarted_instances(options: &ServerOptions) -> impl Iterator<Item = PathBuf> {
+    let count = options.cores.len();
+    let unused = (count..INSTANCE_DIRS_MAX).map(|k| options.data_dir.join(k.to_string()));
+    unused.filter(move |path| count > 1 && holds_instance(path))
+}
+
 fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
     let dir_name = data_dir.display();
     if holds_instance(data_dir) {
@@ -252,7 +259,7 @@ fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
         }
         bail!(
             "data directory {dir_name} holds one instance, but --cores specifies {count}: start it with one \
-             core, or use a different --data-dir for the {count} instances"
+             core, or move its files into {dir_name}/0 to add instances"
         );
     }
     let numbered = (0..INSTANCE_DIRS_MAX).find(|k| holds_instance(&data_dir.join(k.to_string())));
@@ -376,6 +383,21 @@ mod tests {
             let error = start(if is_single { "0-1" } else { "0" }).unwrap_err().to_string();
             assert!(error.contains(&path) && error.contains("--cores"), "{error}");
             std::fs::remove_file(holder.join(basalt_core::IDENTITY_FILE)).unwrap();
+        }
+    }
+
+    #[test]
+    fn instances_beyond_the_list_of_cores_are_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let holders = ["0", "1", "2"].map(|name| directory.path().join(name));
+        for holder in &holders {
+            std::fs::create_dir_all(holder).unwrap();
+            std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
+        }
+        for (cores, expected) in [("0-1", &holders[2..]), ("0-2", &[])] {
+            let path = directory.path().to_str().unwrap();
+            let options = options(&[("data-dir", path), ("cores", cores)]);
+            assert_eq!(Vec::from_iter(unstarted_instances(&options)), expected);
         }
     }
 

@@ -131,8 +131,10 @@ fn prediction(workload: &Workload, advice: &Advice) -> Vec<String> {
         blocks => format!("That is at least {}% of {blocks} transactions.", local_percent(blocks)),
     });
     if let Some(Forecast { cores, speedup, .. }) = &advice.forecast {
-        lines
-            .push(format!("Predicted on {cores} cores: {speedup:.1} times the throughput of one."));
+        let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
+        lines.push(format!(
+            "Predicted on {cores}: {speedup:.1} times the throughput of one instance."
+        ));
     }
     if workload.unknown_calls > 0 {
         let count = workload.unknown_calls;

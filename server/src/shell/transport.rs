@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,12 @@ pub trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
+/// Returns the admin socket in `data_dir`, or that of its first instance if it has one per core.
+fn socket_in(data_dir: &Path) -> PathBuf {
+    let first = data_dir.join("0/admin.sock");
+    if first.exists() { first } else { data_dir.join("admin.sock") }
+}
+
 /// Connects to the server at `address`, negotiating TLS if its SSL mode asks for it. The returned
 /// stream is ready for a startup packet or a cancel request.
 pub fn connect(address: &Address) -> Result<Box<dyn Stream>> {
@@ -34,10 +41,15 @@ pub fn connect(address: &Address) -> Result<Box<dyn Stream>> {
                 !path.is_dir(),
                 "{} is a directory; the admin socket is usually {}",
                 path.display(),
-                path.join("admin.sock").display()
+                socket_in(path).display()
             );
-            let stream = UnixStream::connect(path)
-                .with_context(|| format!("cannot connect to admin socket {}", path.display()))?;
+            let stream = UnixStream::connect(path).with_context(|| {
+                let other =
+                    path.parent().map(socket_in).filter(|other| other != path && other.exists());
+                let hint =
+                    other.map_or(String::new(), |other| format!(" (try {})", other.display()));
+                format!("cannot connect to admin socket {}{hint}", path.display())
+            })?;
             stream.set_read_timeout(Some(POLL_INTERVAL))?;
             Ok(Box::new(stream))
         }
