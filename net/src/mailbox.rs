@@ -70,7 +70,7 @@ impl PendingSenders {
 struct Notifier {
     doorbell: Arc<Doorbell>,
     pending: Arc<PendingSenders>,
-    /// The position of this instance among the neighbor's neighbors.
+    /// The index of this instance in the recipient's list of neighbors.
     position: usize,
 }
 
@@ -214,7 +214,7 @@ impl<M> Neighbors<M> {
     }
 
     /// Queues `mail` for the instance at the position `to` in the process, until
-    /// [`Neighbors::flush`]. Returns false if it has a message that was dropped instead.
+    /// [`Neighbors::flush`]. Returns `false` if `mail` carries a message and was dropped.
     pub fn post(&mut self, to: Position, mail: LinkMail) -> bool {
         assert_ne!(to, self.own, "an instance has no mailbox to itself");
         let position = usize::from(to - Position::from(to > self.own));

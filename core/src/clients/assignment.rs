@@ -86,7 +86,7 @@ impl State {
 /// Returns the leader of the replica set that has or will have all rows of `database`, if any.
 fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> {
     let ring = &replicas.ring.as_ref()?.state;
-    // A pool can connect before the first table is created, and stay for good.
+    // A pool can connect before the first table is created, and stay indefinitely.
     let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
     let future_home = ring.tiers.values().find_map(|tier| tier.home_of(database));
     let future_home = future_home.filter(|_| is_empty && ring.uses_homes());

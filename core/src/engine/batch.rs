@@ -69,7 +69,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 /// A leader's response to its share of a batch.
 #[derive(Default)]
 pub(super) struct BatchResponse {
-    /// The results of the first executions.
+    /// The results of the executions that have succeeded, in order.
     pub results: Vec<ExecutionResult>,
     /// The final error of the next execution, or `None` if there is none or it must run on its own.
     error: Option<SqlError>,

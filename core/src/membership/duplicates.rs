@@ -115,7 +115,7 @@ fn refusal(finding: &str) -> StopReason {
     StopReason::Unusable(format!(
         "{finding}, so this directory is a duplicate; to make copies a separate cluster, run \
          `basalt detach` on each of them; to use this directory in place of the other, stop that \
-         instance for good and remove the file `{}`",
+         instance permanently and remove the file `{}`",
         identity::DUPLICATE_FILE
     ))
 }

@@ -29,7 +29,7 @@ const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of in-doubt transactions that one instance lists.
 const IN_DOUBT_REPORTED_MAX: usize = 1_000;
 /// The idle time in microseconds after which a session no longer counts as restoring a dump. A pool
-/// can keep the session of a migration for good.
+/// can keep the session of a migration indefinitely.
 const RESTORE_IDLE_MAX_US: i64 = 60_000_000;
 
 /// Returns the combined activity of all online instances, and a warning that names any that did not

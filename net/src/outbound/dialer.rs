@@ -61,7 +61,7 @@ pub struct Dialer<P: Platform, M> {
     pub authenticator: Rc<PeerAuthenticator>,
     pub peer: PeerAddr,
     pub lane: Lane,
-    /// The signal that the link has been closed for good.
+    /// The signal that the link has been closed permanently.
     pub flow_control: Rc<FlowControl>,
     pub wakeup: Rc<BackoffWakeup>,
     pub jitter: Rng,

@@ -114,8 +114,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         }
     }
 
-    /// Finds new ways to `peers`, whose routes have ended. If those are `lost`, so may the peers be,
-    /// and only a new connection can tell.
+    /// Finds new routes to `peers`. If the old ones were `lost`, the peers may be down too, so each
+    /// is dialed directly.
     fn replace_routes(&mut self, peers: Vec<PeerAddr>, lost: bool, events: &mut Vec<Event<M>>) {
         for peer in peers {
             if lost {

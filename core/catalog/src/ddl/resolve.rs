@@ -529,7 +529,9 @@ impl Resolver<'_> {
         let changes_global = names.any(|name| name == GLOBAL);
         if changes_global && (table.is_partitioned() || table.is_constraint(id)) {
             let feature = "changing \"global\" of a partitioned index or of a constraint's index";
-            return Err(SqlError::unsupported(feature).with_hint("Create another index."));
+            return Err(
+                SqlError::unsupported(feature).with_hint("Create a separate index instead.")
+            );
         }
         let index = table.indexes.iter_mut().find(|index| index.id == id);
         check_parameters(set, index.as_deref().map_or("btree", IndexDef::method_name))?;

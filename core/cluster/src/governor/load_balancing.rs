@@ -28,11 +28,11 @@ use crate::homes::Home;
 use crate::load::{HotSpot, ReplicasetLoad};
 use crate::{RingEntry, RingState, parameters};
 
-/// The load, as a percentage of its share, that a replica set must have on average, and in every
-/// interval of the period, before it gives away buckets.
+/// The average load, as a percentage of its share, from which a replica set gives away buckets.
 const OVERLOAD_PERCENT: u64 = 125;
+/// The percentage of its share that it must also have in every interval of the period.
 const SUSTAINED_PERCENT: u64 = 110;
-/// The percentage points by which a move must lower that figure.
+/// The percentage points by which a move must lower the load of the busier replica set.
 const GAIN_PERCENT: u64 = 3;
 /// The number of periods for which a move keeps its buckets pinned.
 const REST_PERIODS: u64 = 20;

@@ -15,7 +15,7 @@
 //! The stamp is the highest timestamp in the votes, so recovery computes the same one. If a vote is
 //! not final, the commit continues with the validation and the primary's decision.
 //!
-//! Nobody may abort a transaction whose votes can all be final. A coordinator that has lost a vote
+//! A transaction whose votes can all be final must not be aborted. A coordinator that has lost a vote
 //! asks the primary, and so does a participant that times out. The primary asks for the other
 //! votes. A participant without one discards its state of the transaction, and so can never prepare
 //! it. One that commits before the primary remembers that until the primary has committed too.

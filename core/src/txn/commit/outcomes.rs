@@ -13,7 +13,7 @@
 //! # Invariants
 //!
 //! - `Delivered` is sent only after every participant has acknowledged the `End`, and so has a
-//!   durable outcome. A keeper that forgot a commit earlier would report an abort.
+//!   durable outcome. A participant that forgot a commit earlier would report an abort.
 //! - `End` and `Release` leave in the turn in which the transaction ends, so that they precede the
 //!   next statement of its session.
 //! - Any notice may be lost or repeated. [Recovery](super::in_doubt) replaces a lost one.
