@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a new index that needs one, or a change that makes an index need one | created |
 //! | the index or table is dropped, or the index no longer needs one | dropped |
-//! | a rewrite, `TRUNCATE`, or other columns in the entries | given new storage |
+//! | a rewrite, `TRUNCATE`, other columns in the entries, or `SET (global)` | given new storage |
 //! | any other | redefined, so that it has the table's version |
 
 use std::collections::BTreeMap;
@@ -66,7 +66,13 @@ impl Resolver<'_> {
             ops.extend(existing.is_none().then(|| SchemaOp::CreateTable(definition.clone())));
             let has_new_columns = existing.is_some_and(|old| old.columns() != global.columns());
             let is_added = existing.is_none() && old.is_some() && !index.is_invalid;
-            if has_new_storage || has_new_columns || is_added {
+            // The entries that only enforced a key are not updated to an equal value, such as `-0`
+            // for `0`, so queries must not start to read their values.
+            let starts_covering = index.options.is_global()
+                && self.catalog.tables.get(table.id).is_some_and(|old| {
+                    old.indexes.iter().any(|old| old.id == index.id && !old.options.is_global())
+                });
+            if has_new_storage || has_new_columns || is_added || starts_covering {
                 // Even a new index table is filled in private storage. Swapping that in at commit
                 // rejects the snapshots that are older than its entries.
                 ops.push(self.with_empty_storage(definition));
