@@ -112,6 +112,9 @@ pub(super) fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
     let is_allowed = is_supported
         && prepared.query_id != 0
         && !context.is_remote
+        // A statement that runs as the owner of an object could become its session's user at the
+        // leader, whose copy of the settings is not restricted.
+        && !settings.has_fixed_user()
         // An open lazy query stays in its session until the next fetch.
         && context.routines.lazy_step.borrow().is_none()
         // The statements of a routine stay with its other state.

@@ -187,6 +187,28 @@ fn a_routine_sees_the_cursors_and_the_login_user_of_its_session() {
     );
 }
 
+#[test]
+fn the_query_of_a_materialized_view_does_not_get_the_privileges_of_its_session() {
+    let mut world = cluster();
+    let schema = "create role clerk; grant all on log to clerk;
+        create function with_clause() returns void language plpgsql set work_mem = '1MB' as
+          'begin end';
+        create function who() returns text language plpgsql as $$
+          begin
+            perform from log;
+            perform with_clause();
+            return 'as ' || current_user;
+          end $$;
+        create materialized view seen as select who();
+        create unique index on seen (who);
+        alter materialized view seen owner to clerk";
+    world.expect(0, A, &[(schema, "ALTER MATERIALIZED VIEW")]);
+    for refresh in ["concurrently seen", "concurrently seen", "seen"] {
+        let refresh = format!("refresh materialized view {refresh}");
+        world.expect(0, A, &[(&refresh, "REFRESH"), ("table seen", "as clerk")]);
+    }
+}
+
 const TENANTS: &str = "
     create table stock (tenant int, item int, sold int default 0, primary key (tenant, item))
       distributed by (tenant);
