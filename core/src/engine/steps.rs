@@ -251,7 +251,11 @@ impl<'a> Dispatcher<'a> {
         self.publish_local_reads();
         let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;
         let now = instance.borrow().env.now.mono;
-        if result.as_ref().is_err_and(|error| self.reroutes.allows_within(error, now, self.timeout))
+        // A delegated statement does not wait for a bucket, because it raises the same error if it
+        // needs its session. It returns there in both cases.
+        if let Err(error) = &result
+            && !(call.context.is_remote && error.is_bucket_not_owned())
+            && self.reroutes.allows_within(error, now, self.timeout)
         {
             rows.restart();
             return Ok(Continue(BucketMoving));

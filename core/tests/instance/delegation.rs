@@ -209,6 +209,61 @@ fn the_query_of_a_materialized_view_does_not_get_the_privileges_of_its_session()
     }
 }
 
+/// Returns a [`cluster`] whose client has logged in with a `work_mem` of 7 MB, and has then become
+/// the role `clerk`. The function `value_of` is delegated, and evaluates an expression.
+fn cluster_with_clerk() -> World {
+    let mut world = cluster();
+    let database = database_of(&world);
+    let schema = format!(
+        "create role clerk; grant all on log to clerk; insert into log values (1);
+         create function value_of(expression text) returns text language plpgsql as $$
+           declare result text;
+           begin
+             execute 'select ' || expression || ' from log' into result;
+             return result;
+           exception when others then return sqlerrm;
+           end $$;
+         alter database {database} set work_mem = '7MB'"
+    );
+    world.expect(0, A, &[(&schema, "ALTER DATABASE")]);
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.connect_to(0, A, &database);
+    let call = "select value_of('41 + 1')";
+    world.expect(0, A, &[("set session authorization clerk", "SET"), (call, "42"), (call, "42")]);
+    assert_eq!(requests(&mut world, call, "42"), ["execute"]);
+    world
+}
+
+#[test]
+fn forwarded_and_delegated_statements_see_the_login_of_their_session() {
+    for (expression, expected) in [
+        ("'as ' || set_config('session_authorization', 'admin', true)", "as admin"),
+        ("'as ' || set_config('session_authorization', null, true)", "as admin"),
+        ("set_config('work_mem', null, true)", "7MB"),
+    ] {
+        let forwarded = format!("select {expression} from log");
+        let delegated = format!("select value_of($${expression}$$)");
+        cluster_with_clerk().expect(0, A, &[(&forwarded, expected), (&delegated, expected)]);
+    }
+}
+
+#[test]
+fn a_forwarded_statement_knows_that_it_runs_as_the_owner_of_a_routine() {
+    let mut world = cluster_with_clerk();
+    let call = |expression: &str| format!("select '=' || value_of($${expression}$$)");
+    let definer = "reset session authorization; alter function value_of security definer;
+        set session authorization clerk";
+    // A transaction that has an open cursor delegates nothing.
+    world.expect(0, A, &[(definer, "SET"), ("begin; declare c cursor for select 1", "DECLARE")]);
+    for (expression, expected) in [
+        ("current_user || ' ' || current_setting('is_superuser')", "=admin off"),
+        ("set_config('session_replication_role', 'replica', true)", "=replica"),
+        ("set_config('role', 'clerk', true)", "within security-definer function"),
+    ] {
+        world.expect(0, A, &[(&call(expression), expected)]);
+    }
+}
+
 const TENANTS: &str = "
     create table stock (tenant int, item int, sold int default 0, primary key (tenant, item))
       distributed by (tenant);

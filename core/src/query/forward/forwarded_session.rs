@@ -266,7 +266,13 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
     if template.is_hot_standby {
         settings.enter_hot_standby();
     }
-    settings.set_superuser(is_superuser);
+    // The current user differs from the selected one if the statement runs as an object's owner.
+    let selected = catalog.users.by_name(settings.role().as_deref().unwrap_or(session_user));
+    let selected = selected.unwrap_or(user);
+    settings.set_superuser(selected.is_superuser());
+    if selected.id != user.id {
+        settings = settings.restricted(is_superuser);
+    }
     settings.set_ctype(catalog.databases.ctype(template.database));
     settings.set_instance(state.env.config.limits.settings());
     let values = SessionValues {

@@ -1,6 +1,6 @@
 //! The expression evaluation context of a statement, and the dispatch of its function calls.
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::transaction_ids::TRACKED_MIN;
 use basalt_exec::Slice;
 use basalt_expr::function::{Function, Volatility};
@@ -8,6 +8,7 @@ use basalt_expr::hidden_key::tick_of;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::user_function::not_procedural;
 use basalt_expr::{CatalogFunctions, EvalContext};
+use basalt_session::settings::{SESSION_AUTHORIZATION, Settings};
 use basalt_types::{Datum, lsn};
 
 use super::bucket_function::bucket_id;
@@ -16,6 +17,16 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 /// The most that one statement's calls of `clock_timestamp()` can advance it for other statements,
 /// in microseconds.
 const CLOCK_LEAD_MAX_US: i64 = 10_000;
+
+/// Returns whether `set_config(args)` depends on state that another instance's copy of `settings`
+/// lacks: the user that has logged in, the values that a reset restores, or the reason for a fixed
+/// user.
+fn needs_own_session(settings: &Settings, args: &[Datum]) -> bool {
+    let [Datum::Text(name), value, _] = args else { return false };
+    value.is_null()
+        || name.eq_ignore_ascii_case(SESSION_AUTHORIZATION)
+        || name.eq_ignore_ascii_case("role") && settings.has_fixed_user()
+}
 
 impl CallContext<'_> {
     /// Calls `advance` with the context for evaluating the statement's expressions, and charges the
@@ -65,6 +76,9 @@ impl CallContext<'_> {
     fn set_config(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.begin_reversible_call()?;
         let context = self.statement.context;
+        if context.is_remote && needs_own_session(&context.settings.borrow(), args) {
+            return Err(SqlError::bucket_not_owned());
+        }
         let mut effects = self.statement.side_effects.current();
         effects.saved_settings.get_or_insert_with(|| context.settings.borrow().overrides());
         let value = self.call_session_function(function, args)?;
