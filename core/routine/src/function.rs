@@ -304,8 +304,7 @@ impl RoutineContext<'_> {
         let settings = self.context.settings.clone();
         let mut settings = settings.borrow_mut();
         if !settings.has_fixed_user() {
-            let name: Arc<str> =
-                settings.role().as_deref().unwrap_or(settings.session_user()).into();
+            let name: Arc<str> = settings.role().unwrap_or(settings.session_user()).into();
             self.context.values.session_user = settings.session_user().into();
             if name != self.context.values.current_user {
                 // Membership was checked when the setting was assigned.

@@ -9,6 +9,8 @@
 
 use std::sync::Arc;
 
+use basalt_expr::SessionValues;
+
 use super::engine::Engine;
 use crate::login::Role;
 use crate::message_loop::Session;
@@ -18,7 +20,7 @@ impl<E: Engine> Session<E> {
     pub(super) fn apply_role(&mut self) {
         let mut settings = self.settings.borrow_mut();
         let session_user: Arc<str> = settings.session_user().into();
-        let current_user = settings.role().map_or_else(|| session_user.clone(), |r| Arc::from(&*r));
+        let current_user = settings.role().map_or_else(|| session_user.clone(), Arc::from);
         let selected = (session_user.clone(), current_user.clone());
         if selected == self.selected_users {
             // A routine may have changed the role in a statement that was rolled back.
@@ -65,6 +67,9 @@ impl<E: Engine> Session<E> {
             self.context.search_path = self.search_path_for(&name);
             self.context.values.current_user = name.into();
         }
+        let SessionValues { session_user, current_user, .. } = &self.context.values;
+        self.settings.borrow_mut().follow_renames(session_user, current_user);
+        self.selected_users = (session_user.clone(), current_user.clone());
     }
 
     /// Returns the schemas to search when `user` is the current user.

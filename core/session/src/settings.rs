@@ -100,6 +100,8 @@ pub struct Settings {
     at_transaction_start: Option<Rc<SettingValues>>,
     /// The role, other than the session user, that `SET ROLE` may currently select.
     allowed_role: Option<String>,
+    /// The renames of the session user and of the role since they were selected.
+    renames: Option<Rc<[Rename; 2]>>,
     /// The values of the reported settings as last sent to the client.
     reported: Vec<String>,
     timeouts: Timeouts,
@@ -132,6 +134,13 @@ pub struct Settings {
     has_reset: bool,
     /// A counter that increases with every change.
     version: u64,
+}
+
+/// The name by which a role was selected, and its present name.
+#[derive(Debug, PartialEq, Eq)]
+struct Rename {
+    selected: String,
+    present: String,
 }
 
 /// The values assigned with `SET` and `SET LOCAL`.
@@ -225,6 +234,7 @@ impl Settings {
             overrides: SettingOverrides::default(),
             at_transaction_start: None,
             allowed_role: None,
+            renames: None,
             reported: Vec::new(),
             timeouts: Timeouts::default(),
             has_escapes_in_strings: false,
@@ -399,6 +409,10 @@ impl Settings {
 
     /// Returns the user selected with `SET SESSION AUTHORIZATION`, or the one that logged in.
     pub fn session_user(&self) -> &str {
+        self.present_name(0, self.selected_session_user())
+    }
+
+    fn selected_session_user(&self) -> &str {
         let at = definitions::position(SESSION_AUTHORIZATION);
         let selected = self.overrides.current.builtin.get(&at).or_else(|| self.startup.get(&at));
         selected.unwrap_or(&self.user)
@@ -449,8 +463,40 @@ impl Settings {
 
     /// Returns the role selected with `SET ROLE`, or `None` if the current user is the session
     /// user.
-    pub fn role(&self) -> Option<Cow<'_, str>> {
-        Some(self.raw(definitions::position("role"))).filter(|role| role != NO_ROLE)
+    pub fn role(&self) -> Option<&str> {
+        self.selected_role().map(|role| self.present_name(1, role))
+    }
+
+    fn selected_role(&self) -> Option<&str> {
+        let at = definitions::position("role");
+        let selected = self.overrides.current.builtin.get(&at).or_else(|| self.startup.get(&at));
+        selected.map(String::as_str).filter(|role| *role != NO_ROLE)
+    }
+
+    /// Records the present names of the session user and the current user. Another role can take
+    /// the name by which one of them was selected, and must not be mistaken for it.
+    pub(crate) fn follow_renames(&mut self, session_user: &str, current_user: &str) {
+        if self.session_user() == session_user
+            && self.role().is_none_or(|role| role == current_user)
+        {
+            return;
+        }
+        let role = self.selected_role().unwrap_or(current_user);
+        let names = [(self.selected_session_user(), session_user), (role, current_user)];
+        let rename = |(selected, present): (&str, &str)| Rename {
+            selected: selected.to_owned(),
+            present: present.to_owned(),
+        };
+        self.renames = Some(Rc::new(names.map(rename)));
+        self.mark_changed();
+    }
+
+    /// Returns the present name of the role `selected`, according to the rename at index `at`.
+    fn present_name<'a>(&'a self, at: usize, selected: &'a str) -> &'a str {
+        let rename = self.renames.as_ref().map(|renames| &renames[at]);
+        rename
+            .filter(|rename| rename.selected == selected)
+            .map_or(selected, |rename| &rename.present)
     }
 
     /// Sets whether the current user is a superuser, which `is_superuser` shows.
@@ -654,7 +700,10 @@ impl Settings {
         let builtin = overlay(entries(&self.startup), entries(builtin));
         let unset = self.overrides.custom_names.iter().map(|name| (name, ""));
         let custom = overlay(overlay(unset, entries(&self.custom_startup)), entries(custom));
-        let builtin = builtin.map(|(at, value)| (SETTINGS[*at].name, value));
+        let builtin = builtin.map(|(at, value)| match SETTINGS[*at].name {
+            "role" => ("role", self.present_name(1, value)),
+            name => (name, value),
+        });
         // Every recent dump assigns this default, and release 0.2 does not know the setting.
         let builtin =
             builtin.filter(|(name, value)| *name != "transaction_timeout" || *value != "0");

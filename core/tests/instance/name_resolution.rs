@@ -268,6 +268,24 @@ fn locking_clause_applies_to_the_named_table() {
 }
 
 #[test]
+fn routine_does_not_become_the_role_that_takes_the_old_name_of_its_user() {
+    for select in ["set role r", "set session authorization r"] {
+        run_on_one_and_three(&format!(
+            "a: create role r; create role boss superuser; create table one (id int) => CREATE TABLE
+             a: insert into one values (1); grant select on one to r => GRANT
+             a: create function who() returns text language sql set work_mem = '8MB' as $$ select 'as ' || current_user || '.' from one $$ => CREATE FUNCTION
+             a: {select}; select who() => as r.
+             b: alter role r rename to s => ALTER ROLE
+             a: select who() => as s.
+             b: alter role boss rename to r => ALTER ROLE
+             a: select who() => as s.
+             a: begin; select who(); rollback; select who() => as s.
+             a: select 'super ' || current_setting('is_superuser') from one => super off"
+        ));
+    }
+}
+
+#[test]
 fn session_follows_a_rename_of_its_roles() {
     run_on_one_and_three(
         "a: create role u; create role r role u; create schema s2 authorization r => CREATE SCHEMA

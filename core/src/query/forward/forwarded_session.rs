@@ -246,7 +246,8 @@ fn keeps_session(prepared: &Prepared) -> bool {
 fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<ResolvedTemplate> {
     let catalog = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let Some(user) = catalog.users.get(template.user) else {
-        return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
+        let message = format!("role with OID {} does not exist", template.user.0);
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
     };
     let database = catalog.databases.get(template.database).ok_or_else(SqlError::table_changed)?;
     let session_user = template.session_user.as_deref().unwrap_or(&user.name);
@@ -267,7 +268,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
         settings.enter_hot_standby();
     }
     // The current user differs from the selected one if the statement runs as an object's owner.
-    let selected = catalog.users.by_name(settings.role().as_deref().unwrap_or(session_user));
+    let selected = catalog.users.by_name(settings.role().unwrap_or(session_user));
     let selected = selected.unwrap_or(user);
     settings.set_superuser(selected.is_superuser());
     if selected.id != user.id {
