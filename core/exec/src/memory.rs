@@ -17,6 +17,9 @@ const ROW_BYTES: usize = 48;
 const BUFFERS_PER_LIMIT: usize = 8;
 const BUFFERS_PER_FREE: usize = 6;
 const BUFFER_BYTES_MIN: usize = 256 << 10;
+/// The maximum size of a procedural statement's batch of changes, in bytes. Each batch visits all
+/// buckets, so a few large batches cost less than many small ones.
+const BATCH_BYTES_MAX: usize = 32 << 20;
 /// Prevents small operators from spilling. An operator spills only if it holds more than
 /// `1 / MIN_SPILL_DIVISOR` of the spill threshold, regardless of the memory that other operators
 /// hold.
@@ -125,6 +128,11 @@ impl Memory {
     pub fn buffer_bytes(&self) -> usize {
         let share = (self.budget.free() / BUFFERS_PER_FREE).max(BUFFER_BYTES_MIN);
         share.min(self.limit / BUFFERS_PER_LIMIT)
+    }
+
+    /// Returns the size of the rows at which a procedural statement writes a batch, in bytes.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.buffer_bytes().clamp(1, BATCH_BYTES_MAX)
     }
 
     /// Returns the spill configuration, or `None` if operators must fail instead of spilling.

@@ -136,8 +136,14 @@ pub enum Step {
     Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     /// If user code may have changed the old rows since they were read, `read_after` is the last
-    /// statement whose writes they include.
-    Write { table: Arc<ChangedTable>, changes: Vec<RowChange>, read_after: Option<u64> },
+    /// statement whose writes they include. If `is_split` is set, the changes are halves of updates,
+    /// which logical decoding cannot show.
+    Write {
+        table: Arc<ChangedTable>,
+        changes: Vec<RowChange>,
+        read_after: Option<u64>,
+        is_split: bool,
+    },
     /// Inserts `rows` whose own constraints were checked, except those with a conflict. For each,
     /// it returns the row that it conflicts with, or a row without columns if it was inserted. If
     /// `is_ahead` is set, it ends before a row that violates another unique key, because the action

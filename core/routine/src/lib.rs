@@ -15,6 +15,7 @@
 //! | `frames` | the routines that are running in a routine context |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `procedural` | statements that call functions or fire triggers, and deferred triggers |
+//! | `pending_writes` | the internal statements that write the changes of such a statement |
 //! | `block` | `DO` blocks in Picodata's dialect |
 //! | `lazy_query` | the statements that open and fetch from a query with side effects |
 //! | `event_triggers` | schema changes and grants that fire event triggers |
@@ -52,6 +53,7 @@ mod function;
 mod lazy_query;
 mod own_transaction;
 pub mod payload;
+mod pending_writes;
 mod procedural;
 mod routine_context;
 mod services;

@@ -400,8 +400,7 @@ impl RoutineContext<'_> {
         let mut due = std::mem::take(&mut self.frames.pending);
         self.frames.pending.extend(due.extract_if(.., |pending| !is_seen(pending)));
         for (procedural, writes) in due {
-            let step = writes.into_statement(&procedural, self.frames.has_nested_writes);
-            self.run_internal(&step, &[], &mut NullSink)?;
+            self.write_changes(&procedural, writes)?;
         }
         Ok(())
     }
@@ -450,7 +449,7 @@ impl RoutineContext<'_> {
     }
 
     /// Waits until temporary file I/O may have made progress.
-    fn wait_for_disk(&self) -> SqlResult<()> {
+    pub(crate) fn wait_for_disk(&self) -> SqlResult<()> {
         self.wait(wait::pause_for(self.engine, DISK_POLL_INTERVAL))
     }
 
@@ -566,7 +565,12 @@ impl ProceduralRunner for Callbacks<'_, '_> {
             }
             None => pending.push((
                 self.prepared.clone(),
-                PendingWrites { table: table.clone(), changes: vec![change], read_after },
+                PendingWrites {
+                    table: table.clone(),
+                    changes: vec![change],
+                    postponed: None,
+                    read_after,
+                },
             )),
         }
         Ok(())
@@ -589,6 +593,10 @@ impl ProceduralRunner for Callbacks<'_, '_> {
 
     fn flush(&self) -> SqlResult<()> {
         self.routine_context.borrow_mut().write_pending(None)
+    }
+
+    fn flush_or_postpone(&self) -> SqlResult<bool> {
+        self.routine_context.borrow_mut().write_or_postpone(self.prepared)
     }
 
     fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {

@@ -15,6 +15,7 @@ use basalt_types::composite::CompositeType;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent};
 
+use super::postponed_changes::PostponedChanges;
 use crate::operator::Row;
 use crate::spill::wait_for;
 use crate::time_slice::SLICE_ROWS;
@@ -155,6 +156,11 @@ pub trait ProceduralRunner {
     /// Writes all pending writes.
     fn flush(&self) -> SqlResult<()>;
 
+    /// Like [`ProceduralRunner::flush`], in the middle of a command whose later rows may give up
+    /// unique keys. The changes that cannot be written yet are [postponed](PostponedChanges), and
+    /// stay pending. Returns whether there are any.
+    fn flush_or_postpone(&self) -> SqlResult<bool>;
+
     /// Calls a trigger's function. Returns the visible columns of its result, or `None` for NULL.
     fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>>;
 
@@ -254,19 +260,30 @@ pub fn visible(table: &TableDef, row: &[Datum]) -> Vec<Datum> {
 pub struct PendingWrites {
     pub table: Arc<ChangedTable>,
     pub changes: Vec<RowChange>,
+    /// The earlier changes, if they could not be written.
+    pub postponed: Option<Box<PostponedChanges>>,
     /// The last statement whose writes were visible when any of the old rows was read.
     pub read_after: u64,
 }
 
 impl PendingWrites {
-    /// Returns the internal statement of `procedural` that writes the changes. See [`Step::Write`].
-    /// `has_other_writers` is set if user code may have changed the old rows since they were read.
-    pub fn into_statement(self, procedural: &Prepared, has_other_writers: bool) -> Arc<Prepared> {
-        let PendingWrites { table, changes, read_after } = self;
+    /// Returns the internal statement of `procedural` that writes `changes`, which are pending ones
+    /// or halves of postponed ones. See [`Step::Write`]. `has_other_writers` is set if user code may
+    /// have changed the old rows since they were read.
+    pub fn statement(
+        &self,
+        procedural: &Prepared,
+        changes: Vec<RowChange>,
+        has_other_writers: bool,
+    ) -> Arc<Prepared> {
         let mut access = TableAccess::default();
-        access.add_with_indexes(&table.table, true);
-        let step =
-            Step::Write { table, changes, read_after: has_other_writers.then_some(read_after) };
+        access.add_with_indexes(&self.table.table, true);
+        let step = Step::Write {
+            table: self.table.clone(),
+            changes,
+            read_after: has_other_writers.then_some(self.read_after),
+            is_split: self.postponed.is_some(),
+        };
         Arc::new(procedural.internal(Plan::Step(Box::new(step)), access))
     }
 

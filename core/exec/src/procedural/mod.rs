@@ -9,11 +9,13 @@
 //! | `interface` | the SQL runner, and the data that passes through it |
 //! | `runner`, `part_rows` | subqueries and parts, which run on demand |
 //! | `deferred_triggers` | the trigger calls that wait for the commit |
+//! | `postponed_changes` | the writes of a large command whose rows take each other's keys |
 //! | `suspended` | a lazy query between two fetches |
 
 mod deferred_triggers;
 mod interface;
 pub(crate) mod part_rows;
+mod postponed_changes;
 mod runner;
 mod suspended;
 
@@ -33,6 +35,7 @@ pub use interface::{
     DeferredTrigger, PendingWrites, ProceduralContext, ProceduralRunner, ProceduralStatement,
     TriggerCall,
 };
+pub use postponed_changes::PostponedChanges;
 pub use suspended::SuspendedQuery;
 
 use crate::spill::row_store::{RowStore, StoreSink};

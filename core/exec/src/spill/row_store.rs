@@ -82,6 +82,13 @@ impl RowStore {
         Ok(())
     }
 
+    /// Like [`RowStore::push`], for one of many stores, which keeps only its first row in memory.
+    pub fn push_spooled(&mut self, row: Row, memory: &Memory) -> SqlResult<()> {
+        self.push(row, memory)?;
+        self.spill_above(0, memory);
+        Ok(())
+    }
+
     /// Sends all later rows to a temporary file if the rows so far take more than `bytes_max` bytes.
     fn spill_above(&mut self, bytes_max: usize, memory: &Memory) {
         if self.spilled.is_none() && self.bytes > bytes_max {

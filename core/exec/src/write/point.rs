@@ -194,7 +194,9 @@ impl<'p> PointStatement<'p> {
                 (rules, Command::Select(selection), projection)
             }
             Plan::Step(step) => {
-                let Step::Write { table, changes, read_after } = &**step else { return None };
+                let Step::Write { table, changes, read_after, is_split: false } = &**step else {
+                    return None;
+                };
                 let [change] = &changes[..] else { return None };
                 if removes_other_keys(&table.table, change) {
                     return None;

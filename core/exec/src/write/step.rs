@@ -31,6 +31,7 @@ pub struct WriteExec<'p> {
     /// The number of leading changes whose old rows are compared with the stored ones.
     compared: usize,
     read_after: Option<u64>,
+    is_split: bool,
     /// The number of changes whose old rows have been announced, and that have been written.
     announced: usize,
     written: usize,
@@ -51,7 +52,7 @@ impl<'p> StepExec<'p> {
         let rules_of =
             |changed: &'p ChangedTable| RowRules::new(&changed.table, &changed.layout, &[]);
         Ok(match step {
-            Step::Write { table, changes, read_after } => {
+            Step::Write { table, changes, read_after, is_split } => {
                 let compared =
                     if read_after.is_some() { usize::MAX } else { ROUTING_ROWS as usize };
                 let (rules, compared) = (rules_of(table), compared.min(changes.len()));
@@ -60,6 +61,7 @@ impl<'p> StepExec<'p> {
                     changes,
                     compared,
                     read_after: *read_after,
+                    is_split: *is_split,
                     announced: 0,
                     written: 0,
                 })
@@ -166,6 +168,9 @@ impl<'p> WriteExec<'p> {
             }
             set.apply(change, KeyCheck::Batched, context)?;
             self.written += 1;
+        }
+        if self.is_split {
+            set.mark_unordered();
         }
         Poll::Ready(Ok(()))
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult};
 use basalt_plan::RowCheckStep;
 use basalt_plan::partition::{Leaf, Routing};
 use basalt_plan::procedural::{ChangedTable, ConflictTarget, RowChange};
@@ -24,9 +24,6 @@ use crate::operator::Row;
 use crate::procedural::PendingWrites;
 use crate::{ExecContext, Memory};
 
-/// The maximum size of a procedural statement's batch of changes, in bytes. Each batch visits all buckets, so a few large batches cost less than many small
-/// ones.
-const BATCH_BYTES_MAX: usize = 32 << 20;
 /// The size in bytes up to which the keys of a command are checked together under any memory limit.
 const DEPENDENT_BATCH_BYTES_MIN: usize = 256 << 10;
 /// The number of a writer's first rows, after any of which the simulator may end a batch.
@@ -47,8 +44,8 @@ pub struct WriteMode {
 /// The way in which the unique keys of a command's rows depend on each other.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum KeyDependence {
-    /// A row may take a key that a later row gives up, so keys are checked after the last row
-    /// if all changes fit in memory.
+    /// A row may take a key that a later row gives up, so keys are checked after the last
+    /// row.
     #[default]
     Simultaneous,
     /// No row takes the key of another, so keys can be checked at any time.
@@ -414,7 +411,7 @@ impl<'p> TableWriter<'p> {
         if !self.is_batch_full(writes.queued_bytes, writes, context.memory) {
             return Ok(());
         }
-        self.end_batch(writes, context)
+        self.end_batch(writes, context).map(drop)
     }
 
     /// Moves the foreign key work of a procedural statement to a temporary file if it takes too much
@@ -429,8 +426,10 @@ impl<'p> TableWriter<'p> {
         if held == 0 || !self.is_batch_full(held, writes, context.memory) {
             return Ok(());
         }
-        // The unique keys then show that no row so far has taken a key that a later row gives up.
-        self.end_batch(writes, context)?;
+        // If the batch is written, no row so far has taken a key that a later row gives up.
+        if self.end_batch(writes, context)? {
+            writes.events.keys.merge_command();
+        }
         writes.events.keys.spill(context)
     }
 
@@ -438,19 +437,31 @@ impl<'p> TableWriter<'p> {
     fn is_batch_full(&self, held: usize, writes: &StatementWrites<'p>, memory: &Memory) -> bool {
         match self.mode.keys {
             KeyDependence::Simultaneous => is_dependent_batch_full(held, writes, memory),
-            _ => held >= batch_bytes(memory) || self.should_release(held, memory),
+            _ => held >= memory.batch_bytes() || self.should_release(held, memory),
         }
     }
 
+    /// Writes the queued changes. Returns whether any are postponed instead, because they may need
+    /// the keys of later rows.
     fn end_batch(
         &self,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
-    ) -> SqlResult<()> {
-        match self.mode.keys {
-            KeyDependence::Simultaneous => flush_dependent_keys(writes, context),
-            _ => writes.flush(context),
+    ) -> SqlResult<bool> {
+        let may_need_later_keys = match self.mode.keys {
+            KeyDependence::Simultaneous => true,
+            // A trigger can change a key that the update does not assign.
+            KeyDependence::Independent => {
+                !self.assigned.is_empty() && !writes.prepared.is_oversized()
+            }
+            KeyDependence::Sequential => false,
+        };
+        if !may_need_later_keys {
+            return writes.flush(context).map(|()| false);
         }
+        let is_postponed = context.sql_runner()?.flush_or_postpone()?;
+        context.memory.release(std::mem::take(&mut writes.queued_bytes));
+        Ok(is_postponed)
     }
 
     /// Returns whether to end a batch early in order to release the `held` bytes of its work.
@@ -557,34 +568,13 @@ pub(super) fn upsert(
     Ok(rows.into_iter().zip(found).map(outcome).collect())
 }
 
-/// Returns the size of the rows at which a procedural statement writes a batch.
-fn batch_bytes(memory: &Memory) -> usize {
-    BATCH_BYTES_MAX.min(memory.buffer_bytes())
-}
-
 /// Returns whether a command whose rows may take each other's keys must end its batch, because it
 /// would otherwise run out of memory. The batch has `held` bytes in one of its buffers.
 fn is_dependent_batch_full(held: usize, writes: &StatementWrites<'_>, memory: &Memory) -> bool {
     // An oversized statement is already known not to fit.
     let bytes_max =
-        if writes.prepared.is_oversized() { batch_bytes(memory) } else { memory.limit() / 2 };
+        if writes.prepared.is_oversized() { memory.batch_bytes() } else { memory.limit() / 2 };
     held >= DEPENDENT_BATCH_BYTES_MIN && (held >= bytes_max || memory.is_short(held))
-}
-
-/// Writes the queued changes of a command whose rows may take each other's keys. A row then cannot
-/// take a key that a later batch gives up. PostgreSQL, which checks after each row, has the same
-/// restriction for its own order of rows.
-fn flush_dependent_keys(
-    writes: &mut StatementWrites<'_>,
-    context: &ExecContext<'_>,
-) -> SqlResult<()> {
-    writes.flush(context).map_err(|error| match error.state {
-        SqlState::UniqueViolation => error.with_hint(
-            "A statement of this size checks its keys in batches, so a row cannot take a key \
-             that a later row gives up.",
-        ),
-        _ => error,
-    })
 }
 
 /// The version of a changed row that has been at a location.

@@ -275,6 +275,11 @@ impl<'p> WriteSet<'p> {
         &mut self.indexes[position]
     }
 
+    /// Keeps the transaction from committing if logical decoding would show these changes.
+    pub fn mark_unordered(&mut self) {
+        self.order = ChangeOrder::Undecoded { is_unknown: true };
+    }
+
     /// Returns whether the statement has updated or deleted the stored row at `location`.
     pub fn has_removed(&self, (bucket, key): &RowLocation) -> bool {
         self.rows.get(*bucket, key).is_some_and(|change| change.removes_stored)

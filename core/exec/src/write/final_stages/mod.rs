@@ -14,6 +14,7 @@ use basalt_plan::foreign_key::{ChildUse, ForeignKeyPlan, KeyTask};
 pub use checks::KeyTaskExec;
 
 use super::StatementWrites;
+use super::foreign_keys::QueuedTask;
 use crate::memory::row_bytes;
 use crate::operator::Row;
 use crate::procedural::part_rows::PartRows;
@@ -75,7 +76,7 @@ impl<'p> FinalStages<'p> {
                 let tasks = writes.events.keys.next_tasks(plan, context)?;
                 fire_early_triggers(plan, &tasks, cause, writes, context)?;
                 for task in tasks {
-                    self.running.push(KeyStage::begin(plan, Arc::new(task), writes, context)?);
+                    self.running.push(KeyStage::begin(plan, task, writes, context)?);
                 }
                 self.running.reverse();
             }
@@ -97,7 +98,7 @@ impl<'p> FinalStages<'p> {
 /// tasks. `cause` is the number of their command, if they are actions.
 fn fire_early_triggers(
     plan: &ForeignKeyPlan,
-    tasks: &[KeyTask],
+    tasks: &[QueuedTask],
     cause: Option<usize>,
     writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,
@@ -105,7 +106,7 @@ fn fire_early_triggers(
     let is_cause = |id: TableId| {
         let table = plan.tables.iter().position(|listed| listed.table.id == id);
         table.is_some_and(|table| {
-            tasks.iter().any(|task| match task {
+            tasks.iter().any(|queued| match &queued.task {
                 KeyTask::FindChildren { key, .. } => plan.keys[*key].referenced_in(table).is_some(),
                 KeyTask::FindParents(references) => {
                     references.iter().any(|(key, _)| plan.keys[*key].child == table)
@@ -116,32 +117,56 @@ fn fire_early_triggers(
     writes.events.triggers.fire_early(is_cause, cause, context)
 }
 
+/// Runs `task` in an internal statement of a procedural one, and returns the children that it finds.
+fn run_search(
+    plan: &ForeignKeyPlan,
+    task: KeyTask,
+    writes: &StatementWrites<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<PartRows> {
+    let search = checks::child_search(plan, &task)?;
+    let mut statement = writes.prepared.key_statement(Arc::new(task));
+    statement.access.relations.columns_read.child_search = search.map(Arc::new);
+    PartRows::of_step(Arc::new(statement), context)
+}
+
 impl<'p> KeyStage<'p> {
     fn begin(
         plan: &'p Arc<ForeignKeyPlan>,
-        task: Arc<KeyTask>,
+        QueuedTask { task, overflow }: QueuedTask,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<KeyStage<'p>> {
-        let action = match &*task {
+        let mut action = match &task {
             KeyTask::FindChildren { key, removed, purpose: ChildUse::Action(_) } => {
                 Some(ActionExec::begin(plan, *key, removed.clone(), writes, context)?)
             }
             _ => None,
         };
         if context.procedural.is_some() {
-            let search = checks::child_search(plan, &task)?;
-            let mut statement = writes.prepared.key_statement(task);
-            statement.access.relations.columns_read.child_search = search.map(Arc::new);
-            let children = PartRows::of_step(Arc::new(statement), context)?;
+            if let (Some(overflow), &KeyTask::FindChildren { key, purpose, .. }) = (overflow, &task)
+            {
+                basalt_runtime::sometimes!("statement: an action spans several batches");
+                while let Some(keys) = writes.events.keys.next_overflow(overflow, context)? {
+                    let removed = Arc::new(keys);
+                    let part = KeyTask::FindChildren { key, removed: removed.clone(), purpose };
+                    let children = run_search(plan, part, writes, context)?;
+                    if let Some(action) = &mut action {
+                        action.set_aside(children, &removed, context)?;
+                    }
+                }
+            }
+            let children = run_search(plan, task, writes, context)?;
             writes.read_after = Some(context.sql_runner()?.completed_statements()?);
-            if let Some(action) = action.as_ref().filter(|_| !children.is_empty()) {
+            if let Some(action) = &action
+                && (!children.is_empty() || action.has_set_aside())
+            {
                 action.check_transition_tables(writes)?;
             }
             let result = (!children.is_empty()).then(|| (Box::new(children), 0));
             return Ok(KeyStage { search: None, result, children: VecDeque::new(), action });
         }
-        let search = Some(KeyTaskExec::new(plan, task));
+        let search = Some(KeyTaskExec::new(plan, Arc::new(task)));
         Ok(KeyStage { search, result: None, children: VecDeque::new(), action })
     }
 
@@ -196,7 +221,8 @@ impl<'p> KeyStage<'p> {
                 None => ready!(self.search(writes, context))?,
             }
         }
-        if let Some(action) = &self.action {
+        if let Some(action) = &mut self.action {
+            ready!(action.apply_set_aside(writes, context))?;
             ready!(writes.check_unique_keys(context))?;
             action.writer.end(writes, context)?;
         }

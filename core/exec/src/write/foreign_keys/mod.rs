@@ -15,7 +15,9 @@
 //! The work is divided into tasks for many rows each, so the number of round trips depends
 //! on the depth of a cascade and not on its width. Where a row trigger could observe this
 //! batching, each row gets its own tasks, unless the rows take each other's keys. A procedural
-//! statement [spills](spilled_work) its queue, and then has separate tasks for each batch.
+//! statement [spills](spilled_work) its queue, and then has separate tasks for each batch. If the
+//! rows of different batches take each other's keys, they share one task, which finds all children
+//! before it changes any.
 
 mod modes;
 pub mod parents;
@@ -25,4 +27,4 @@ pub mod values;
 
 pub use modes::{ConstraintMode, ConstraintModes, ConstraintName, PendingChildren};
 pub use parents::DeferredFkCheck;
-pub use queue::KeyQueue;
+pub use queue::{KeyQueue, QueuedTask};

@@ -14,7 +14,7 @@ use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 
 use super::parents::{ForeignKey, are_equal, key_values};
-use super::spilled_work::{Removal, SpilledWork, removed_key_bytes};
+use super::spilled_work::{Overflow, Removal, SpilledWork, removed_key_bytes};
 use super::values::{KeyTypes, Side};
 use crate::ExecContext;
 use crate::memory::row_bytes;
@@ -40,12 +40,21 @@ pub struct KeyQueue {
     command_start: usize,
     /// Whether a whole command has finished.
     follows_command: bool,
+    /// Whether the running command has called [`KeyQueue::merge_command`].
+    is_merged: bool,
     /// Whether a row is moving to another partition. Its actions follow the triggers of both halves
     /// of the move.
     pub(crate) is_moving_row: bool,
     /// Whether another statement may have left a check of the row that is being changed for the
     /// commit or for the end of a `COPY`.
     pub(crate) has_pending_check: bool,
+}
+
+/// A task that has left the queue.
+pub struct QueuedTask {
+    pub task: KeyTask,
+    /// The task's further removed keys, if they did not fit in memory.
+    pub overflow: Option<Overflow>,
 }
 
 /// The earlier work that can have left a check at the old location of a child.
@@ -74,7 +83,7 @@ impl Removal {
         identity(self).is_some_and(|own| Some(own) == identity(other))
     }
 
-    fn into_task(mut self, plan: &ForeignKeyPlan) -> KeyTask {
+    fn into_task(mut self, plan: &ForeignKeyPlan) -> QueuedTask {
         let purpose = match plan.keys[self.key].action_for(self.first()) {
             FkAction::Restrict => ChildUse::Restrict,
             FkAction::Cascade if self.first().new_values.is_none() => {
@@ -83,7 +92,8 @@ impl Removal {
             _ => ChildUse::Action(RowLock::NoKeyUpdate),
         };
         self.others.insert(self.first.0, self.first.1);
-        KeyTask::FindChildren { key: self.key, removed: Arc::new(self.others), purpose }
+        let task = KeyTask::FindChildren { key: self.key, removed: Arc::new(self.others), purpose };
+        QueuedTask { task, overflow: self.overflow }
     }
 }
 
@@ -162,12 +172,19 @@ impl KeyQueue {
         self.follows_command = true;
         self.end_row();
         self.merge_overlapping_rows();
-        self.command_start = self.commands;
+        (self.command_start, self.is_merged) = (self.commands, false);
         self.commands
     }
 
-    /// Moves all queued work of a procedural statement out of memory. The actions for the running
-    /// command's later rows will run separately, so no row so far may have taken a key of theirs.
+    /// Makes the actions for the running command's rows run together, however often the queue is
+    /// spilled from now on.
+    pub fn merge_command(&mut self) {
+        self.is_merged = true;
+    }
+
+    /// Moves the queued work of a procedural statement out of memory. Unless the running command is
+    /// [merged](KeyQueue::merge_command), the actions for its later rows will run separately, so no
+    /// row so far may have taken a key of theirs.
     ///
     /// # Errors
     /// Fails if memory or temporary space is exhausted.
@@ -177,7 +194,13 @@ impl KeyQueue {
         self.queue_removals(self.running_command());
         self.merge_overlapping_rows();
         let spilled = self.spilled.get_or_insert_default();
-        spilled.push_removals(std::mem::take(&mut self.removals), context)?;
+        let is_complete =
+            |removal: &Removal| !self.is_merged || removal.command <= self.command_start;
+        let unfinished = self.removals.split_off(self.removals.partition_point(is_complete));
+        spilled.push_removals(std::mem::replace(&mut self.removals, unfinished), context)?;
+        for removal in &mut self.removals {
+            spilled.push_overflow(removal, context)?;
+        }
         for (key, state) in self.keys.iter_mut().enumerate() {
             state.has_spilled_references |= !state.references.is_empty();
             spilled.push_references(key, std::mem::take(&mut state.references), context)?;
@@ -190,7 +213,7 @@ impl KeyQueue {
     fn merge_overlapping_rows(&mut self) {
         for key in 0..self.keys.len() {
             self.keys[key].taken.clear();
-            if std::mem::take(&mut self.keys[key].has_overlapping_keys) {
+            if std::mem::take(&mut self.keys[key].has_overlapping_keys) || self.is_merged {
                 self.merge_rows(key);
             }
         }
@@ -203,13 +226,14 @@ impl KeyQueue {
         let (own, others): (Vec<_>, Vec<_>) =
             self.removals.drain(start..).partition(|removal| removal.key == key);
         let command = own.first().map_or(self.commands, |first| first.command);
-        let mut merged = [RemovedKeys::new(), RemovedKeys::new()];
+        let mut merged: [(RemovedKeys, Option<Overflow>); 2] = Default::default();
         for removal in own {
-            let keys = &mut merged[usize::from(removal.first().new_values.is_some())];
+            let (keys, overflow) = &mut merged[usize::from(removal.first().new_values.is_some())];
+            *overflow = overflow.or(removal.overflow);
             keys.extend(removal.others.into_iter().chain([removal.first]));
         }
-        let merged = merged.into_iter().filter_map(|mut others| {
-            Some(Removal { key, command, first: others.pop_first()?, others })
+        let merged = merged.into_iter().filter_map(|(mut others, overflow)| {
+            Some(Removal { key, command, first: others.pop_first()?, others, overflow })
         });
         let mut removals: Vec<Removal> = merged.chain(others).collect();
         removals.sort_by_key(|removal| (removal.command, removal.key));
@@ -233,7 +257,7 @@ impl KeyQueue {
                 // An emptied map keeps its node, which the next row can use.
                 let others =
                     if removed.is_empty() { RemovedKeys::new() } else { std::mem::take(removed) };
-                self.removals.push_back(Removal { key, command, first, others });
+                self.removals.push_back(Removal { key, command, first, others, overflow: None });
             }
         }
     }
@@ -256,10 +280,11 @@ impl KeyQueue {
         &mut self,
         plan: &ForeignKeyPlan,
         context: &ExecContext<'_>,
-    ) -> SqlResult<Vec<KeyTask>> {
+    ) -> SqlResult<Vec<QueuedTask>> {
         let removals = self.next_removals(context)?;
         let Some(first) = removals.pop_front() else {
-            return self.next_check(context).map(Vec::from_iter);
+            let check = self.next_check(context)?.map(|task| QueuedTask { task, overflow: None });
+            return Ok(Vec::from_iter(check));
         };
         let mut leaves = BTreeSet::from([plan.keys[first.key].child]);
         let count = removals.iter().take_while(|other| other.command == first.command).count();
@@ -270,6 +295,18 @@ impl KeyQueue {
             removals.push_front(other);
         }
         Ok([first].into_iter().chain(siblings).map(|removal| removal.into_task(plan)).collect())
+    }
+
+    /// Takes more keys of `overflow`, or returns `None` if none are left.
+    pub(crate) fn next_overflow(
+        &mut self,
+        overflow: Overflow,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RemovedKeys>> {
+        self.spilled
+            .as_mut()
+            .expect("an overflow has been spilled")
+            .next_overflow(overflow, context)
     }
 
     fn next_check(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<KeyTask>> {

@@ -21,7 +21,12 @@ pub(super) struct Removal {
     /// The first key is kept apart, because a map would take ten times its memory.
     pub first: (Vec<u8>, RemovedKey),
     pub others: RemovedKeys,
+    pub overflow: Option<Overflow>,
 }
+
+/// The position of the queue that has further keys of one [`Removal`].
+#[derive(Clone, Copy)]
+pub struct Overflow(usize);
 
 /// Returns the memory in bytes of an entry of [`RemovedKeys`].
 pub(super) fn removed_key_bytes(encoded: &[u8], removed: &RemovedKey) -> usize {
@@ -32,8 +37,11 @@ pub(super) fn removed_key_bytes(encoded: &[u8], removed: &RemovedKey) -> usize {
 #[derive(Default)]
 pub(super) struct SpilledWork {
     /// For each command of a batch, a record with its number and its count of removals, followed by
-    /// the list of each removal.
+    /// the overflow and the list of each removal.
     removals: RecordQueue,
+    overflows: Vec<RecordQueue>,
+    /// The memory that is reserved for the keys that were last read back from `overflows`, in bytes.
+    overflow_bytes: usize,
     /// The removals that have been read back and not taken.
     loaded: VecDeque<Removal>,
     /// The memory that is reserved for the removed keys that were read back last, in bytes.
@@ -53,7 +61,9 @@ impl SpilledWork {
         while let Some(command) = removals.front().map(|first| first.command) {
             let count = removals.iter().take_while(|removal| removal.command == command).count();
             push_header(&mut self.removals, command, count, context)?;
-            for Removal { key, first, mut others, .. } in removals.drain(..count) {
+            for Removal { key, first, mut others, overflow, .. } in removals.drain(..count) {
+                let position = overflow.map(|Overflow(position)| position as u64);
+                self.removals.push(|writer| writer.option(position, Writer::varint), context)?;
                 others.insert(first.0, first.1);
                 push_keys(&mut self.removals, key, others, context)?;
             }
@@ -73,13 +83,44 @@ impl SpilledWork {
         if self.loaded.is_empty() && !self.removals.is_empty() {
             let (command, count) = self.removals.pop(read_header, context)?;
             for _ in 0..count {
+                let read = |reader: &mut Reader| reader.option(|reader| reader.varint_as());
+                let overflow = self.removals.pop(read, context)?.map(Overflow);
                 let (key, mut others) =
                     pop_keys(&mut self.removals, &mut self.loaded_bytes, context)?;
                 let first = others.pop_first().expect("a removal has a key");
-                self.loaded.push_back(Removal { key, command, first, others });
+                self.loaded.push_back(Removal { key, command, first, others, overflow });
             }
         }
         Ok(&mut self.loaded)
+    }
+
+    /// Moves all keys of `removal` but its first to its overflow.
+    pub fn push_overflow(
+        &mut self,
+        removal: &mut Removal,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Overflow(position) = *removal.overflow.get_or_insert_with(|| {
+            self.overflows.push(RecordQueue::default());
+            Overflow(self.overflows.len() - 1)
+        });
+        let keys = std::mem::take(&mut removal.others);
+        push_keys(&mut self.overflows[position], removal.key, keys, context)
+    }
+
+    /// Takes the oldest list of an overflow, or returns `None` if there are no more.
+    pub fn next_overflow(
+        &mut self,
+        Overflow(position): Overflow,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RemovedKeys>> {
+        context.memory.release(std::mem::take(&mut self.overflow_bytes));
+        let queue = &mut self.overflows[position];
+        if queue.is_empty() {
+            *queue = RecordQueue::default();
+            return Ok(None);
+        }
+        pop_keys(queue, &mut self.overflow_bytes, context).map(|(_, keys)| Some(keys))
     }
 
     pub fn push_references(
