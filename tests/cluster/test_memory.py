@@ -238,6 +238,25 @@ def test_insert_of_many_narrow_rows_keeps_to_the_limit():
         assert peak <= RESIDENT_MAX * limit
 
 
+def test_cascade_across_replica_sets_keeps_to_the_limit():
+    limit, rows = 64 * MIB, 60_000
+    cluster = Cluster(3, factor=1)
+    for node in cluster.nodes:
+        node.flags = ["--memory", str(limit)]
+    node = cluster.nodes[-1]
+    with cluster, psycopg.connect(node.url(), autocommit=True) as db:
+        cluster.wait_balanced()
+        db.execute("CREATE TABLE tree (id int PRIMARY KEY, up int)")
+        db.execute("CREATE INDEX ON tree (up)")
+        db.execute("ALTER TABLE tree ADD FOREIGN KEY (up) REFERENCES tree ON DELETE CASCADE")
+        db.execute(f"INSERT INTO tree SELECT g, g / 50 FROM generate_series(0, {rows}) g")
+        db.execute("DELETE FROM tree WHERE id = 0")
+        assert db.execute("SELECT count(*) FROM tree").fetchone() == (0,)
+        peak = peak_without_program(node.process.pid)
+        print(f"peak: {peak / limit:.2f}")
+        assert peak <= RESIDENT_MAX * limit + PROCESS_BYTES
+
+
 def test_small_log_entries_do_not_retain_large_messages():
     """A follower receives query results and log entries through the same buffer."""
     with Cluster(3) as cluster:

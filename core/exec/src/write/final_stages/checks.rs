@@ -31,6 +31,10 @@ const VIOLATIONS_MAX: usize = 8;
 /// The number of removed keys beyond which a scan for their children depends on the whole table.
 const SEARCHED_KEYS_MAX: usize = 16;
 
+/// The number of lookups of children that share a round trip. Each takes memory for a page from every
+/// replica set until it has run.
+const ANNOUNCED_SCANS_MAX: usize = 1_024;
+
 /// Returns the keys on whose children `task` depends, if it scans a whole table for those of a few.
 /// Concurrent changes of other rows then cause no conflict, as if the table had an index.
 pub(super) fn child_search(
@@ -67,6 +71,8 @@ pub struct KeyTaskExec<'p> {
     /// The parameters of the remaining scans of the child table. There is one scan for all removed
     /// keys, unless an index can look up each key.
     scans: VecDeque<Vec<Datum>>,
+    /// The number of leading `scans` that have been announced.
+    announced: usize,
     /// The first of `scans`, once it has started.
     scan: Option<ExecNode<'p>>,
     /// The errors for the children that still reference a removed key.
@@ -79,7 +85,17 @@ impl<'p> KeyTaskExec<'p> {
     pub fn new(plan: &'p Arc<ForeignKeyPlan>, task: Arc<KeyTask>) -> KeyTaskExec<'p> {
         let (written, scans, violations, missing_parents) = Default::default();
         let (prepared_key, scan) = (None, None);
-        KeyTaskExec { plan, task, prepared_key, written, scans, scan, violations, missing_parents }
+        KeyTaskExec {
+            plan,
+            task,
+            prepared_key,
+            written,
+            scans,
+            announced: 0,
+            scan,
+            violations,
+            missing_parents,
+        }
     }
 
     /// Runs until the task is done or the slice runs out. Children that need an action go to `sink`.
@@ -222,7 +238,7 @@ impl<'p> KeyTaskExec<'p> {
         Ok(())
     }
 
-    /// Lists the locks, scans and written rows for the `removed` keys, and announces the scans.
+    /// Lists the locks, scans and written rows for the `removed` keys.
     fn prepare_search(
         &mut self,
         key: &ForeignKey<'p>,
@@ -251,9 +267,6 @@ impl<'p> KeyTaskExec<'p> {
                 && let Some(params) =
                     key.types().counterpart(Side::Parent, &removed.values, &context.eval)?
             {
-                if let Physical::Scan(scan) = &constraint.children {
-                    prefetch::announce_scan(scan, &params, context);
-                }
                 self.scans.push_back(params);
             }
             self.prepared_key = Some(encoded.clone());
@@ -263,6 +276,21 @@ impl<'p> KeyTaskExec<'p> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Announces the next lookups of children, once the earlier ones are done.
+    fn announce_scans(&mut self, key: &ForeignKey<'p>, context: &ExecContext<'_>) {
+        if self.announced == 0
+            && key.constraint.finds_by_key
+            && context.reader.is_remote()
+            && let Physical::Scan(scan) = &key.constraint.children
+        {
+            self.announced = self.scans.len().min(ANNOUNCED_SCANS_MAX);
+            for params in self.scans.range(..self.announced) {
+                prefetch::announce_scan(scan, params, context);
+            }
+            context.slice.charge_rows(self.announced);
+        }
     }
 
     /// Returns more rows that reference a `removed` key, which may be none, or `None` at the end.
@@ -288,6 +316,7 @@ impl<'p> KeyTaskExec<'p> {
                 children.push((location, row));
             }
         } else {
+            self.announce_scans(key, context);
             let Some(params) = self.scans.front() else { return Poll::Ready(Ok(None)) };
             let scan = self.scan.get_or_insert_with(|| open(&key.constraint.children));
             let eval = EvalContext { params, ..context.eval };
@@ -295,6 +324,7 @@ impl<'p> KeyTaskExec<'p> {
             if batch.is_none() {
                 self.scan = None;
                 self.scans.pop_front();
+                self.announced = self.announced.saturating_sub(1);
             }
             for row in batch.into_iter().flatten() {
                 if is_child(&row)? {
