@@ -240,10 +240,23 @@ impl Prepared {
     /// Returns whether the statement can change any number of rows, and could then run again in its
     /// [oversized](Prepared::is_oversized) form.
     pub fn may_be_oversized(&self) -> bool {
-        let source = match &self.plan {
+        let mut ctes = self.subqueries.iter().map(|subquery| &subquery.plan);
+        let effects = &self.access.effects;
+        (self.is_unbounded(&self.plan) || ctes.any(|plan| self.is_unbounded(plan)))
+            && !(effects.may_wait || effects.has_lasting_effects || effects.notifies)
+            && self.procedural.is_none()
+            && self.analyze.is_none()
+            && !self.access.is_internal
+    }
+
+    /// Returns whether `command`, a plan of this statement, can change any number of rows.
+    #[inline]
+    pub fn is_unbounded(&self, command: &Plan) -> bool {
+        let source = match command {
             Plan::Insert(plan) => &plan.source,
             Plan::Update(plan) => &plan.source,
             Plan::Delete(plan) => &plan.source,
+            Plan::Merge(_) => return true,
             _ => return false,
         };
         let unprojected: &Physical = match source {
@@ -256,20 +269,12 @@ impl Prepared {
         };
         // A single parent can have any number of children.
         let changes_children = |key: &FkConstraint| {
-            let is_delete = matches!(self.plan, Plan::Delete(_));
+            let is_delete = matches!(command, Plan::Delete(_));
             let action = if is_delete { &key.on_delete } else { &key.on_update };
             key.may_lose_parents && matches!(action, FkAction::Cascade | FkAction::Set(_))
         };
-        let is_bounded = is_listed
-            && !self
-                .foreign_keys
-                .as_ref()
-                .is_some_and(|plan| plan.keys.iter().any(changes_children));
-        let effects = &self.access.effects;
-        !(is_bounded || effects.may_wait || effects.has_lasting_effects || effects.notifies)
-            && self.procedural.is_none()
-            && self.analyze.is_none()
-            && !self.access.is_internal
+        !is_listed
+            || self.foreign_keys.as_ref().is_some_and(|plan| plan.keys.iter().any(changes_children))
     }
 
     /// Returns whether the statement is procedural only because its changes do not fit in memory.

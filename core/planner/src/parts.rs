@@ -50,6 +50,8 @@ struct Demand {
 pub struct Parts {
     /// Whether the statement is a [lazy](crate::lazy) query.
     pub is_lazy: bool,
+    /// Whether the statement is [oversized](Prepared::is_oversized).
+    pub is_oversized: bool,
     is_in_subquery: Cell<bool>,
     subtrees: RefCell<Vec<Subtree>>,
     /// The number of plan nodes that have stayed in the remainder because of user code or locks.
@@ -121,8 +123,13 @@ impl Parts {
         let keeps_locks = may_stop && plan.locks_on_demand() || plan.locks_after_changes();
         let waits_for_fetch =
             self.is_lazy && lazy::has_effects(plan) || is_fetched && lazy::computes_columns(plan);
-        if plan.calls_user_code() || self.outputs_call(plan) || keeps_locks || waits_for_fetch {
-            self.calls.update(|calls| calls + 1);
+        let has_calls =
+            plan.calls_user_code() || self.outputs_call(plan) || keeps_locks || waits_for_fetch;
+        // A part would need all rows of the CTE in memory.
+        if has_calls || self.is_oversized && reads_cte(plan) {
+            if has_calls || matches!(plan, Logical::LockRows { .. }) {
+                self.calls.update(|calls| calls + 1);
+            }
             lift_calls(plan, if self.is_lazy { lazy::is_effect } else { Expr::calls_user_code });
             if let Logical::Join(join) = plan {
                 // Only parts can read tables.
@@ -276,6 +283,14 @@ fn has_expr(plan: &mut Logical, is_wanted: fn(&Expr) -> bool) -> bool {
     let mut is_found = false;
     plan.rewrite_exprs(&mut |expr| is_found = is_found || is_wanted(expr));
     is_found
+}
+
+/// Returns whether `plan` reads a materialized CTE.
+fn reads_cte(plan: &mut Logical) -> bool {
+    match plan {
+        Logical::CteScan(scan) => scan.param < WORKING_TABLE,
+        plan => plan.inputs_mut().into_iter().any(reads_cte),
+    }
 }
 
 fn scans_of(plan: &mut Logical) -> Vec<Scan> {

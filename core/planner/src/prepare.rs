@@ -222,7 +222,7 @@ fn plan_statement(
     let params = binder.param_types()?;
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
-    planner.is_oversized = reasons.is_oversized;
+    planner.parts.is_oversized = reasons.is_oversized;
     planner.parts.is_lazy = matches!(stmt, Stmt::InRoutine(_, variables) if variables.is_lazy);
     planner.routings = binder.routings()?;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
@@ -333,7 +333,6 @@ struct Planner<'a> {
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
     /// Becomes [`Prepared::routings`].
     routings: Vec<Arc<Routing>>,
-    is_oversized: bool,
     parts: Parts,
     /// The partitions that the plans scan in place of partitioned tables.
     partitions: RefCell<BTreeSet<TableId>>,
@@ -369,7 +368,6 @@ impl<'a> Planner<'a> {
             is_volatile: Cell::new(false),
             changed_tables: None,
             routings: Vec::new(),
-            is_oversized: false,
             parts: Parts::default(),
             partitions: RefCell::default(),
             used_params: RefCell::default(),
@@ -434,7 +432,7 @@ impl<'a> Planner<'a> {
             let mut parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
             let lazy =
                 self.parts.is_lazy.then(|| lazy::finish(&prepared, &mut parts, self.catalog));
-            let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.is_oversized);
+            let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.parts.is_oversized);
             let plan = ProceduralPlan {
                 parts,
                 tables,
@@ -670,7 +668,7 @@ impl<'a> Planner<'a> {
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let routing = self.routings.iter().find(|routing| routing.table().id == table.id);
         let is_locked =
-            self.changed_tables.is_some() && table.view().is_none() && !self.is_oversized;
+            self.changed_tables.is_some() && table.view().is_none() && !self.parts.is_oversized;
         let mut plan = self.optimize(plan);
         if is_locked {
             let tables = vec![LockedTable::at(offset, table, routing.cloned(), mode.into())];

@@ -43,7 +43,7 @@ pub async fn is_expected(instance: &InstanceHandle, call: &Call<'_>) -> bool {
 /// Returns the memory that the changes of `prepared` take, if it makes one for each row of a table.
 /// Only the rows of this replica set count.
 fn known_bytes(state: &State, prepared: &Prepared) -> Option<u64> {
-    let mut source = prepared.plan.source()?;
+    let mut source = prepared.plan.source().filter(|_| prepared.is_unbounded(&prepared.plan))?;
     while let Physical::Project { input, .. } = source {
         source = input;
     }

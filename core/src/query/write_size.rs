@@ -52,6 +52,10 @@ pub async fn exceeds_memory(
     params: &[Datum],
     context: &SessionContext,
 ) -> bool {
+    // The size of a query's result says nothing about the changes in its `WITH` clause.
+    if !prepared.is_unbounded(&prepared.plan) {
+        return false;
+    }
     let (limit, now) = {
         let env = &instance.borrow().env;
         (env.config.limits.statement_memory as f64, env.now.wall.since_2000())

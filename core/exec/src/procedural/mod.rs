@@ -162,7 +162,7 @@ impl<'a> Runner<'a, '_> {
         let ProceduralStatement { prepared, memory, .. } = self.statement;
         for (param, subquery) in (prepared.params.len()..).zip(&prepared.subqueries) {
             if subquery.runs_after_main == after_main && !matches!(subquery.plan, Plan::Query(_)) {
-                let mut rows = RowStore::default();
+                let mut rows = RowStore::for_statement(prepared);
                 self.run_plan(&subquery.plan, writes, &mut StoreSink { rows: &mut rows, memory })?;
                 self.state.cte_rows.set(param, rows)?;
             }

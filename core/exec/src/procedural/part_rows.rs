@@ -5,7 +5,7 @@
 //! |---|---|
 //! | may stop early | fetched in pages of growing size, and kept |
 //! | reads them once, to the end | kept until they are read, in a temporary file if necessary |
-//! | may read them again | kept in memory |
+//! | may read them again | kept, in a temporary file if necessary |
 //!
 //! A page is the part's statement with a limit. All pages read the same snapshot, but they need not
 //! return its rows in the same order. The rows that are already known are therefore removed from
@@ -23,6 +23,7 @@ use basalt_types::Datum;
 
 use crate::memory::row_bytes;
 use crate::operator::Row;
+use crate::spill::row_store::{RowStore, StoreSink};
 use crate::{ExecContext, Memory, RowSink, Spool, is_deferrable_error};
 
 /// The limits of the successive pages. The last page has none.
@@ -41,6 +42,10 @@ pub struct PartRows {
     first: usize,
     /// The encoded rows that follow `rows`.
     spool: Option<Spool>,
+    /// All rows, in place of `rows`, if they are fetched at once and may be read again.
+    store: Option<RowStore>,
+    /// The reservation for the rows of the CTEs that `statement` contains, if any.
+    pub inputs_memory: Option<Memory>,
     /// The error that follows all rows. Only a lazy query postpones one.
     error: Option<SqlError>,
     /// Whether a scan has asked for rows.
@@ -49,7 +54,9 @@ pub struct PartRows {
 
 impl PartRows {
     /// Prepares to run `statement`, which is that of `part` with the rows of its inputs.
+    /// `procedural` is the statement that the part belongs to.
     pub fn new(
+        procedural: &Prepared,
         part: &Part,
         statement: Arc<Prepared>,
         params: Vec<Datum>,
@@ -67,6 +74,8 @@ impl PartRows {
             rows: Vec::new(),
             first: 0,
             spool: None,
+            store: (!is_read_once && !is_paged).then(|| RowStore::for_statement(procedural)),
+            inputs_memory: None,
             error: None,
             is_scanned: false,
         }
@@ -85,6 +94,8 @@ impl PartRows {
             spool: sink.take_spool(),
             rows: sink.rows,
             first: 0,
+            store: None,
+            inputs_memory: None,
             error: None,
             is_scanned: false,
         })
@@ -100,9 +111,14 @@ impl PartRows {
         self.pages.map_or(Ok(()), |pages| self.fetch_page(pages, context))
     }
 
-    /// Returns the memory that is reserved for the rows, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.rows.iter().filter(|row| !row.is_empty()).map(|row| row_bytes(row)).sum()
+    /// Frees the rows and releases their memory.
+    pub fn free(self, memory: &Memory) {
+        memory.release(
+            self.rows.iter().filter(|row| !row.is_empty()).map(|row| row_bytes(row)).sum(),
+        );
+        if let Some(store) = self.store {
+            store.free(memory);
+        }
     }
 
     /// Returns the batch that starts at row `at`, or `None` at the end.
@@ -111,6 +127,15 @@ impl PartRows {
         at: usize,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if self.store.is_some() {
+            self.fetch_early(context)?;
+        }
+        if let Some(store) = &mut self.store {
+            let batch = ready!(store.poll_rows(at, context))?.to_vec();
+            self.is_scanned = true;
+            let end = || self.error.clone().map_or(Ok(None), Err);
+            return Poll::Ready(if batch.is_empty() { end() } else { Ok(Some(batch)) });
+        }
         self.is_scanned = true;
         while at == self.first + self.rows.len() {
             if let Some(pages) = self.pages {
@@ -144,7 +169,14 @@ impl PartRows {
         };
         let mut sink = PartSink::new(context.memory, self.is_read_once.then_some(kept_bytes_max));
         let is_lazy = sql_runner.statement().is_lazy();
-        match sql_runner.read(&statement, &self.params, &mut sink) {
+        let read = match &mut self.store {
+            Some(rows) => {
+                let sink = &mut StoreSink { rows, memory: context.memory };
+                sql_runner.read(&statement, &self.params, sink)
+            }
+            None => sql_runner.read(&statement, &self.params, &mut sink),
+        };
+        match read {
             Err(error) if is_lazy && is_deferrable_error(&error) => self.error = Some(error),
             result => result?,
         }

@@ -19,11 +19,12 @@ use basalt_types::Datum;
 
 use super::interface::{ProceduralContext, ProceduralRunner, ProceduralStatement};
 use super::part_rows::PartRows;
+use crate::memory::row_bytes;
 use crate::open::open;
 use crate::operator::Row;
 use crate::operators::subquery::SubqueryExec;
 use crate::time_slice::SLICE_ROWS;
-use crate::{CteRows, ExecContext, Slice, VirtualRows, is_deferrable_error};
+use crate::{CteRows, ExecContext, Memory, Slice, VirtualRows, is_deferrable_error};
 
 /// A procedural statement while it has an SQL runner.
 pub struct Runner<'a, 'p> {
@@ -97,13 +98,18 @@ impl Runner<'_, '_> {
         let params =
             arguments.map(|(&index, &ty)| Expr::Param { index, ty }.eval(&NoRow, &context.eval));
         let params = params.collect::<SqlResult<Vec<Datum>>>()?;
-        let mut statement = part.statement.clone();
+        let (mut statement, mut inputs_memory) = (part.statement.clone(), None);
         if !part.inputs.is_empty()
             && let Some(plan) = Arc::make_mut(&mut statement).plan.source_mut()
         {
-            embed_ctes(plan, &part.inputs, context)?;
+            let memory = inputs_memory.insert(context.memory.reserve_separately(0)?);
+            embed_ctes(plan, &part.inputs, memory, context)?;
         }
-        Ok(PartRows::new(part, statement, params, self.is_main_source(index)))
+        let is_read_once = self.is_main_source(index);
+        let mut rows =
+            PartRows::new(self.statement.prepared, part, statement, params, is_read_once);
+        rows.inputs_memory = inputs_memory;
+        Ok(rows)
     }
 
     /// Runs the [early](basalt_plan::procedural::Part::is_early) parts of a lazy query. One whose
@@ -133,8 +139,9 @@ impl Runner<'_, '_> {
         // include the first.
         let is_stale = |rows: &PartRows| part.is_repeated && rows.is_scanned;
         if at == 0 && result.borrow().as_ref().is_none_or(is_stale) {
-            let previous = result.replace(Some(self.start_part(index, context)?));
-            context.memory.release(previous.as_ref().map_or(0, PartRows::bytes));
+            if let Some(previous) = result.replace(Some(self.start_part(index, context)?)) {
+                previous.free(context.memory);
+            }
         }
         result.borrow_mut().as_mut().expect("the part has started").batch_at(at, context)
     }
@@ -204,15 +211,20 @@ impl CatalogFunctions for Runner<'_, '_> {
     }
 }
 
-/// Replaces the scans of the CTEs `inputs` in `plan` with their rows.
-fn embed_ctes(plan: &mut Physical, inputs: &[usize], context: &ExecContext<'_>) -> SqlResult<()> {
+/// Replaces the scans of the CTEs `inputs` in `plan` with their rows, which are charged to `memory`.
+fn embed_ctes(
+    plan: &mut Physical,
+    inputs: &[usize],
+    memory: &Memory,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
     let columns = match &*plan {
         Physical::CteScan(scan) if inputs.contains(&scan.param) => scan.columns.clone(),
         _ => {
             return plan
                 .inputs_mut()
                 .into_iter()
-                .try_for_each(|input| embed_ctes(input, inputs, context));
+                .try_for_each(|input| embed_ctes(input, inputs, memory, context));
         }
     };
     let constants = |row: Row| -> Vec<Expr> {
@@ -220,6 +232,8 @@ fn embed_ctes(plan: &mut Physical, inputs: &[usize], context: &ExecContext<'_>) 
     };
     let (mut scan, mut rows) = (open(plan), Vec::new());
     while let Some(batch) = context.drive(|context| scan.next(context))? {
+        let bytes = |row: &Row| row_bytes(row) + row.len() * size_of::<Expr>();
+        memory.reserve(batch.iter().map(bytes).sum())?;
         rows.extend(batch.into_iter().map(constants));
     }
     drop(scan);

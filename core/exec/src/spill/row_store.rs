@@ -10,6 +10,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{SqlError, SqlResult, Wire};
+use basalt_plan::Prepared;
 use basalt_types::Datum;
 
 use crate::memory::row_bytes;
@@ -21,6 +22,8 @@ use crate::{ExecContext, Memory, RowSink, Spool};
 pub struct RowStore {
     first: Vec<Row>,
     spilled: Option<Box<SpilledRows>>,
+    /// Whether the store is one of the [buffers](Memory::buffer_bytes) of a large write.
+    is_buffer: bool,
     /// The bytes that are reserved in the statement's account.
     bytes: usize,
 }
@@ -38,6 +41,13 @@ struct SpilledRows {
 }
 
 impl RowStore {
+    /// Creates a store for the rows of a CTE or part of the procedural statement `prepared`. If that
+    /// may have many rows to write, the store leaves most of the memory to its batches.
+    pub fn for_statement(prepared: &Prepared) -> RowStore {
+        let is_buffer = prepared.is_oversized() || prepared.has_modifying_cte();
+        RowStore { is_buffer, ..RowStore::default() }
+    }
+
     /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.spilled.as_ref().map_or(self.first.len(), |rows| rows.last_start() + rows.last.len())
@@ -58,7 +68,9 @@ impl RowStore {
         self.bytes += bytes;
         let Some(spilled) = &mut self.spilled else {
             self.first.push(row);
-            if memory.should_spill(self.bytes) {
+            if memory.should_spill(self.bytes)
+                || self.is_buffer && self.bytes > memory.buffer_bytes()
+            {
                 basalt_runtime::sometimes!("exec: the rows of a WITH query are spooled");
                 self.spill_above(0, memory);
             }
@@ -200,7 +212,8 @@ impl RowSink for StoreSink<'_> {
     }
 
     fn restart(&mut self) {
-        std::mem::take(self.rows).free(self.memory);
+        let empty = RowStore { is_buffer: self.rows.is_buffer, ..RowStore::default() };
+        std::mem::replace(self.rows, empty).free(self.memory);
     }
 
     fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
