@@ -81,7 +81,8 @@ pub use storage_reader::{
 pub use time_slice::Slice;
 pub use write::change_order::{Rank, RankedWrite, RowOrder};
 pub use write::foreign_keys::{
-    ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, PendingChildren,
+    CheckRun, ConstraintMode, ConstraintModes, ConstraintName, DeferredChecks, DeferredFkCheck,
+    PendingChildren,
 };
 pub use write::point::{PointScratch, PointStatement, send_point_row};
 
@@ -370,7 +371,7 @@ impl<'p> Execution<'p> {
     }
 
     /// Takes the foreign key checks that were deferred until commit.
-    pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
+    pub fn take_deferred_checks(&mut self) -> Vec<CheckRun> {
         self.writes
             .as_mut()
             .map_or(Vec::new(), |writes| std::mem::take(&mut writes.deferred_checks))

@@ -15,7 +15,8 @@ use basalt_base::{
 use basalt_cluster::draft::Draft;
 use basalt_exec::procedural::DeferredTriggers;
 use basalt_exec::{
-    ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory, PendingChildren,
+    CheckRun, ConstraintMode, ConstraintModes, ConstraintName, DeferredChecks, DeferredFkCheck,
+    Memory, PendingChildren,
 };
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
@@ -121,11 +122,8 @@ pub struct Transaction {
     /// The replica sets that were sent a request and may hold state for the transaction, whether or
     /// not they responded.
     contacted: RefCell<BTreeSet<GroupId>>,
-    /// Foreign key checks deferred to commit, each with the number of the statement that deferred
-    /// it, in the order of those numbers.
-    deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
-    /// The rows of `deferred_checks`.
-    pending_children: RefCell<PendingChildren>,
+    /// The foreign key checks that wait for the commit or for the end of a `COPY`.
+    pub deferred_checks: RefCell<DeferredChecks>,
     /// The owner of `deferred_checks`, once there have been any.
     deferred_owner: OnceCell<Box<CheckOwner>>,
     /// The foreign keys to validate at commit, each with the number of the statement that added it.
@@ -253,7 +251,6 @@ impl Transaction {
             participants: RefCell::default(),
             contacted: RefCell::default(),
             deferred_checks: RefCell::default(),
-            pending_children: RefCell::default(),
             deferred_owner: OnceCell::new(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
@@ -791,47 +788,27 @@ impl Transaction {
 
     /// Defers foreign key checks of the current statement of the session `context` until commit.
     /// `memory` creates the account to which all checks of the transaction are charged.
+    /// [`DeferredChecks::poll_written`] must follow.
     ///
     /// # Errors
     /// `53200` if the checks exceed a memory budget.
     pub fn defer(
         &self,
-        checks: Vec<DeferredFkCheck>,
+        checks: CheckRun,
         context: &SessionContext,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
-        if checks.is_empty() {
-            return Ok(());
-        }
-        let bytes = checks.iter().map(DeferredFkCheck::bytes).sum();
         let (pid, settings) = (context.values.backend_pid, context.settings.clone());
         let owner = || Box::new(CheckOwner { memory: memory(), pid, settings });
-        self.deferred_owner.get_or_init(owner).memory.reserve(bytes)?;
-        for check in &checks {
-            self.pending_children.borrow_mut().add(check.child());
-        }
-        let number = self.completed_statements.get() + 1;
-        self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
-        Ok(())
+        let memory = &self.deferred_owner.get_or_init(owner).memory;
+        self.deferred_checks.borrow_mut().push(checks, self.completed_statements.get() + 1, memory)
     }
 
     /// Drops the deferred checks that `is_obsolete` accepts, among those of the statements after
     /// the first `done`.
     fn drop_checks(&self, done: u64, is_obsolete: impl Fn(&DeferredFkCheck) -> bool) {
         let Some(owner) = self.deferred_owner.get() else { return };
-        let mut checks = self.deferred_checks.borrow_mut();
-        let first = checks.partition_point(|(number, _)| *number <= done);
-        for (_, check) in checks.extract_if(first.., |(_, check)| is_obsolete(check)) {
-            self.pending_children.borrow_mut().remove(check.child());
-            owner.memory.release(check.bytes());
-        }
-    }
-
-    /// Returns up to `count` of the foreign key checks deferred until commit, after the first
-    /// `skipped`.
-    pub fn deferred_checks(&self, skipped: usize, count: usize) -> Vec<DeferredFkCheck> {
-        let checks = self.deferred_checks.borrow();
-        checks.iter().skip(skipped).take(count).map(|(_, check)| check.clone()).collect()
+        self.deferred_checks.borrow_mut().drop_if(done, is_obsolete, &owner.memory);
     }
 
     /// Returns the process ID and the current `lock_timeout` of the session whose checks are
@@ -862,7 +839,7 @@ impl Transaction {
 
     /// Returns the rows that have deferred checks.
     pub fn pending_children(&self) -> PendingChildren {
-        self.pending_children.borrow().clone()
+        self.deferred_checks.borrow().children()
     }
 
     /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
@@ -904,7 +881,7 @@ impl Transaction {
 
     /// Returns whether any foreign key check waits for the end of the running `COPY`.
     pub fn has_copy_checks(&self) -> bool {
-        self.deferred_checks.borrow().iter().any(|(_, check)| check.ends_with_copy)
+        self.deferred_checks.borrow().has_copy_checks()
     }
 
     /// Ends a `COPY FROM`, and discards the checks that have waited for its end.

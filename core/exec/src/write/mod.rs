@@ -55,7 +55,7 @@ use basalt_plan::Prepared;
 
 use crate::spill::key_set::KeySet;
 use crate::{CommandTag, ExecContext, ExecOutcome};
-use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue};
+use foreign_keys::{CheckRun, ConstraintModes, KeyQueue};
 use triggers::TriggerQueue;
 use write_set::{DrainedWrites, WriteSets};
 
@@ -91,7 +91,7 @@ pub struct StatementWrites<'p> {
     pub events: StatementEvents,
     modes: ConstraintModes,
     /// The foreign key checks that wait for the commit.
-    pub deferred_checks: Vec<DeferredFkCheck>,
+    pub deferred_checks: Vec<CheckRun>,
     /// The partitions that rows have been routed to, and their index tables.
     pub routed_tables: Vec<TableId>,
     /// The memory of the changes that a procedural statement has queued since it last wrote them.

@@ -125,8 +125,10 @@ impl Transactions {
             return Err(transaction_lost());
         }
         let presence_bytes = (open.memory.limit() / PRESENCE_DIVISOR).min(PRESENCE_BYTES_MAX);
-        open.reads.widen_presences(presence_bytes);
-        open.reads.widen_ranges(open.memory.limit() / RANGES_DIVISOR);
+        for reads in [&mut open.reads, &mut open.latest.reads] {
+            reads.widen_presences(presence_bytes);
+            reads.widen_ranges(open.memory.limit() / RANGES_DIVISOR);
+        }
         let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes() + open.retained.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;

@@ -548,8 +548,10 @@ async fn attempt(
     }
     executor.apply_held_writes(&cache).await?;
     free_in_background(instance, cache);
-    let memory = || instance.borrow().env.statement_memory(&statement.context.memory);
-    transaction.defer(deferred_checks, statement.context, memory)?;
+    if !deferred_checks.is_empty() {
+        boxed(|| deferred_fk::defer(instance, transaction, statement.context, deferred_checks))
+            .await?;
+    }
     Ok(Some(outcome))
 }
 

@@ -8,11 +8,13 @@
 //! A row's parent may be on any replica set. Before the commit, the coordinator therefore looks up
 //! and locks the parents like a final distributed statement of the transaction.
 
+use std::future::poll_fn;
+
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState};
-use basalt_exec::{DeferredFkCheck, ExecContext};
+use basalt_exec::{CheckRun, DeferredFkCheck, ExecContext};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::TableAccess;
-use basalt_session::{Interrupt, Transaction};
+use basalt_session::{Interrupt, SessionContext, Transaction};
 use basalt_types::schema::TableDef;
 
 use crate::message::WaitingSession;
@@ -25,8 +27,28 @@ use crate::txn::commit::coordinator;
 use crate::txn::open_transactions::resolve_deferrable;
 use crate::wait::{self, next_turn};
 
-/// The number of rows that are checked per turn.
-const ROWS_PER_TURN: usize = 256;
+/// The time slice cost of skipping a chunk of checks, in rows.
+const CHUNK_ROWS: usize = 256;
+
+/// Adds the `runs` of the current statement of the session `context` to the checks of `transaction`.
+///
+/// # Errors
+/// Fails if memory or temporary space is exhausted.
+pub async fn defer(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    context: &SessionContext,
+    runs: Vec<CheckRun>,
+) -> SqlResult<()> {
+    for run in runs {
+        instance.borrow().env.charge_rows(run.check_count());
+        let memory = || instance.borrow().env.statement_memory(&context.memory);
+        transaction.defer(run, context, memory)?;
+        poll_fn(|_| transaction.deferred_checks.borrow_mut().poll_written()).await?;
+        wait::yield_if_slice_spent(instance).await;
+    }
+    Ok(())
+}
 
 /// Executes `SET CONSTRAINTS`. An empty `names` means `ALL`.
 ///
@@ -96,7 +118,7 @@ pub async fn check_if(
 ) -> SqlResult<()> {
     let Some((pid, timeout)) = transaction.deferring_session() else { return Ok(()) };
     let due = DueChecks { instance, transaction, is_selected: &is_selected };
-    let Some((first, _)) = due.next_chunk(0).await? else { return Ok(()) };
+    let Some(Chunk { start: first, .. }) = due.next_chunk(0).await? else { return Ok(()) };
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let (deadline, waiter) =
         (instance.borrow().env.leader_wait_deadline(), WaitingSession::new(pid, timeout));
@@ -135,26 +157,28 @@ struct DueChecks<'a> {
     is_selected: &'a dyn Fn(&DeferredFkCheck) -> bool,
 }
 
+/// The due checks between two positions among the deferred checks. They run in one turn.
+struct Chunk {
+    start: usize,
+    end: usize,
+    checks: Vec<DeferredFkCheck>,
+}
+
 impl DueChecks<'_> {
-    /// Finds the first chunk of [`ROWS_PER_TURN`] deferred checks, from the position `start`, in
-    /// which any is due. Returns its position and those checks, or `None` if none is left.
-    async fn next_chunk(
-        &self,
-        mut start: usize,
-    ) -> SqlResult<Option<(usize, Vec<DeferredFkCheck>)>> {
+    /// Returns the first chunk from the position `start` in which any check is due, or `None` if none
+    /// is left.
+    async fn next_chunk(&self, mut start: usize) -> SqlResult<Option<Chunk>> {
         loop {
-            let mut checks = self.transaction.deferred_checks(start, ROWS_PER_TURN);
-            if checks.is_empty() {
-                return Ok(None);
-            }
-            checks.retain(self.is_selected);
+            let all = &self.transaction.deferred_checks;
+            let chunk = poll_fn(|_| all.borrow_mut().poll_chunk(start, self.is_selected)).await?;
+            let Some((mut checks, end)) = chunk else { return Ok(None) };
             self.drop_superseded(&mut checks)?;
             if !checks.is_empty() {
                 self.replan(&mut checks)?;
-                return Ok(Some((start, checks)));
+                return Ok(Some(Chunk { start, end, checks }));
             }
-            start += ROWS_PER_TURN;
-            self.instance.borrow().env.charge_rows(ROWS_PER_TURN);
+            start = end;
+            self.instance.borrow().env.charge_rows(CHUNK_ROWS);
             wait::yield_if_slice_spent(self.instance).await;
         }
     }
@@ -195,7 +219,7 @@ impl DueChecks<'_> {
         interrupt: &Interrupt,
     ) -> SqlResult<()> {
         let DueChecks { instance, transaction, .. } = *self;
-        while let Some((position, checks)) = self.next_chunk(start).await? {
+        while let Some(Chunk { end, checks, .. }) = self.next_chunk(start).await? {
             interrupt.check()?;
             let mut access = TableAccess::default();
             checks
@@ -213,7 +237,7 @@ impl DueChecks<'_> {
                 }
                 Err(error) => return Err(executor.confirm_error(&cache, error).await),
             }
-            start = position + ROWS_PER_TURN;
+            start = end;
             next_turn(instance).await;
         }
         Ok(())

@@ -19,6 +19,7 @@ use crate::open::open;
 use crate::operator::{ExecNode, Row};
 use crate::remote::prefetch;
 use crate::write::StatementWrites;
+use crate::write::foreign_keys::CheckRun;
 use crate::write::foreign_keys::parents::{DeferredFkCheck, ForeignKey};
 use crate::write::foreign_keys::values::Side;
 use crate::write::row_rules::RowLocation;
@@ -361,6 +362,5 @@ fn require_parent<'p>(
     {
         return Err(check.violation(row, context));
     }
-    writes.deferred_checks.push(check);
-    Ok(())
+    CheckRun::add(&mut writes.deferred_checks, check, context.memory)
 }

@@ -19,12 +19,14 @@
 //! rows of different batches take each other's keys, they share one task, which finds all children
 //! before it changes any.
 
+mod deferred_checks;
 mod modes;
 pub mod parents;
 mod queue;
 mod spilled_work;
 pub mod values;
 
+pub use deferred_checks::{CheckRun, DeferredChecks};
 pub use modes::{ConstraintMode, ConstraintModes, ConstraintName, PendingChildren};
 pub use parents::DeferredFkCheck;
 pub use queue::{KeyQueue, QueuedTask};

@@ -28,13 +28,16 @@ pub struct PendingChildren(Option<Rc<RefCell<CheckCounts>>>);
 type CheckCounts = BTreeMap<(TableId, Vec<u8>), usize>;
 
 impl PendingChildren {
+    /// The key that stands for any row of its table.
+    pub(super) const ANY_KEY: Vec<u8> = Vec::new();
+
     /// Adds a check of `child`, which is a table and an encoded primary key.
-    pub fn add(&mut self, child: (TableId, Vec<u8>)) {
+    pub(super) fn add(&mut self, child: (TableId, Vec<u8>)) {
         *self.0.get_or_insert_default().borrow_mut().entry(child).or_default() += 1;
     }
 
     /// Removes a check of `child` that has been added.
-    pub fn remove(&mut self, child: (TableId, Vec<u8>)) {
+    pub(super) fn remove(&mut self, child: (TableId, Vec<u8>)) {
         let mut counts = self.0.get_or_insert_default().borrow_mut();
         let Entry::Occupied(mut entry) = counts.entry(child) else {
             unreachable!("the check was added");
@@ -49,9 +52,10 @@ impl PendingChildren {
         self.0.as_ref().is_none_or(|counts| counts.borrow().is_empty())
     }
 
-    /// Returns whether the row of `table` with the encoded primary `key` has a check.
+    /// Returns whether the row of `table` with the encoded primary `key` may have a check.
     pub(crate) fn contains(&self, table: TableId, key: Vec<u8>) -> bool {
-        self.0.as_ref().is_some_and(|counts| counts.borrow().contains_key(&(table, key)))
+        let Some(counts) = &self.0 else { return false };
+        [key, Self::ANY_KEY].into_iter().any(|key| counts.borrow().contains_key(&(table, key)))
     }
 }
 
