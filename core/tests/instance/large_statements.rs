@@ -94,7 +94,12 @@ fn other_response(world: &mut World) -> String {
 /// Copies a child for each of `parents` into `c`, and returns the response.
 fn copy_children(world: &mut World, parents: impl Iterator<Item = u32>) -> String {
     let data: String = (1..).zip(parents).map(|(id, n)| format!("{id}\t{n:0160}\n")).collect();
-    world.expect(0, OTHER, &[("copy c (id, p) from stdin", "G")]);
+    copy(world, "c (id, p)", &data)
+}
+
+/// Copies the lines of `data` into `target`, and returns the response.
+fn copy(world: &mut World, target: &str, data: &str) -> String {
+    world.expect(0, OTHER, &[(&format!("copy {target} from stdin"), "G")]);
     let length = (4 + data.len() as u32).to_be_bytes();
     world.send(0, OTHER, [b"d", &length[..], data.as_bytes(), b"c\0\0\0\x04"].concat());
     other_response(world)
@@ -374,4 +379,135 @@ fn deleted_parents_stay_protected_at_read_committed() {
         }
         check_released(&mut session.world);
     }
+}
+
+#[test]
+fn rows_take_the_keys_that_later_batches_give_up() {
+    let setup = "create unique index on p (n);
+        create table g (p text primary key references p on update cascade on delete cascade, n int);
+        insert into g select id, n from p;
+        alter table c add foreign key (p) references p on update cascade on delete set null";
+    on_loaded_clusters(setup, |session| {
+        let children = "select (select count(*) from c join p on p.id = c.p where c.id = p.n - 1),
+            (select count(*) from g join p on p.id = g.p where g.n = p.n - 1)";
+        // Every second row takes the key of a row that is deleted.
+        let merge = "merge into p using (select id from p) source on source.id = p.id
+            when matched and n % 2 = 0 then delete
+            when matched then update set id = lpad((n - 3)::text, 160, '0')";
+        let statements = [
+            ("update p set id = lpad((n - 1)::text, 160, '0'), n = n + 1", "UPDATE 7000"),
+            (children, "7000 | 7000\n"),
+            ("update p set n = least(n + 1, 7001)", "ERROR 23505"),
+            ("select min(n), max(n) from p", "2 | 7001\n"),
+            (merge, "MERGE 7000"),
+            (children, "3500 | 3500\n"),
+        ];
+        expect_all(session, &statements);
+        assert_reached("statement: an action spans several batches");
+    });
+}
+
+#[test]
+fn trigger_shifts_keys_unless_the_table_is_published() {
+    let session = &mut session_on(1, "serializable");
+    let setup = "create function shift() returns trigger language plpgsql as $$
+            begin new.id := new.id + new.v - old.v; return new; end $$;
+        create trigger a before update on c for each row execute function shift();
+        create trigger b after update on c for each row execute function counted()";
+    let statements = [
+        (CHILDREN, "INSERT 0 7000"),
+        (setup, "CREATE TRIGGER"),
+        ("update c set v = v - 1", "UPDATE 7000"),
+        (CALLS, "\n7000 |"),
+        ("begin; savepoint s; update c set v = v + 1; rollback to s; commit", "COMMIT"),
+        ("select count(*) from c where p = key(id + 1)", "\n7000\n"),
+        ("create publication changes for table c", "CREATE PUBLICATION"),
+        ("update c set v = v + 1", "ERROR 23505"),
+    ];
+    expect_all(session, &statements);
+    check_released(&mut session.world);
+}
+
+#[test]
+fn merge_and_writes_in_with_run_in_batches() {
+    on_loaded_clusters("delete from p where n % 7 = 0", |session| {
+        let merge = "merge into p using c on p.id = c.p when matched then update set v = 2
+            when not matched then insert values (c.p, c.id, 1)";
+        let join = "with changed as (update c set v = 1 returning *)
+            select count(*), sum(c.v) from changed join c on changed.id % 7001 = c.id % 7001";
+        let archive = "with moved as (delete from c returning *)
+            insert into p select p || '.', id from moved";
+        let statements = [
+            (merge, "MERGE 7000"),
+            ("select count(*), sum(v) from p", "7000 | 13000\n"),
+            (join, "7000 | 0\n"),
+            (&format!("{archive} union all select key(1), 0"), "ERROR 23505"),
+            ("select sum(v) from c", "\n7000\n"),
+            (archive, "INSERT 0 7000"),
+            ("select (select count(*) from c), count(*) from p", "0 | 14000\n"),
+        ];
+        expect_all(session, &statements);
+    });
+}
+
+#[test]
+fn source_that_is_not_one_scan_continues_in_a_temporary_file() {
+    let session = &mut session_on(1, "serializable");
+    let function = "create function same(n int) returns int language plpgsql
+        as $$ begin return n; end $$";
+    expect_all(session, &[(PARENTS, "INSERT 0 7000"), (function, "CREATE FUNCTION")]);
+    for source in [
+        "select same(n), id from p where n > 1 union all select 1, ''",
+        "select n, id from p order by same(n)",
+        "with copied as materialized (select n, id from p) select * from copied",
+    ] {
+        session.expect(&format!("begin; insert into c {source}"), "INSERT 0 7000");
+        expect_all(session, &[("select sum(id) from c", "24503500"), ("rollback", "ROLLBACK")]);
+    }
+    check_released(&mut session.world);
+}
+
+#[test]
+fn copy_loads_children_before_their_parents() {
+    for (sets, level) in CLUSTERS {
+        let session = &mut session_on(sets, level);
+        session
+            .expect("create table tree (id text primary key, up text references tree)", "CREATE");
+        let line = |n: u32| format!("{n:0160}\t{:0160}\n", n / 100);
+        let world = &mut session.world;
+        world.connect(0, OTHER);
+        world.expect(0, OTHER, &[(&format!("set default_transaction_isolation = '{level}'"), "")]);
+        let orphaned: String = (0..ROWS).rev().filter(|n| *n != 7).map(line).collect();
+        let response = copy(world, "tree", &orphaned);
+        assert!(response.contains("23503"), "{sets} {level}: {response}");
+        let response = copy(world, "tree", &(0..ROWS).rev().map(line).collect::<String>());
+        assert!(response.contains("COPY 7000"), "{sets} {level}: {response}");
+        assert_reached("transaction: deferred foreign key checks are spooled");
+        check_released(world);
+    }
+}
+
+#[test]
+fn deferred_foreign_key_is_violated_by_all_rows_until_the_commit() {
+    let setup = "update c set p = key(1);
+        alter table c add foreign key (p) references p initially deferred";
+    on_loaded_clusters(setup, |session| {
+        let orphan = "begin; delete from p where n = 1";
+        let statements = [
+            (orphan, "DELETE 1"),
+            // A row that moves must take its check along.
+            (
+                "update c set id = -id where id % 1000 = 0; delete from c where id > 0",
+                "DELETE 6993",
+            ),
+            ("commit", "ERROR 23503"),
+            (orphan, "DELETE 1"),
+            ("savepoint s; insert into c select -id, key(0) from c; rollback to s", "ROLLBACK"),
+            ("insert into c select -id, key(1) from c", "INSERT 0 7000"),
+            ("savepoint s; set constraints all immediate", "ERROR 23503"),
+            ("rollback to s; insert into p values (key(1)); commit", "COMMIT"),
+            ("select count(*) from c", "\n14000\n"),
+        ];
+        expect_all(session, &statements);
+    });
 }
