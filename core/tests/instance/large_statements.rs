@@ -511,3 +511,15 @@ fn deferred_foreign_key_is_violated_by_all_rows_until_the_commit() {
         expect_all(session, &statements);
     });
 }
+
+#[test]
+fn copy_of_narrow_rows_leaves_room_for_their_foreign_keys() {
+    let session = &mut session_on(1, "serializable");
+    let setup = "create table kind (id int primary key); insert into kind values (1);
+        create table item (id int primary key, a int references kind, b int references kind)";
+    session.expect(setup, "CREATE TABLE");
+    session.world.connect(0, OTHER);
+    let data: String = (0..4 * ROWS).map(|id| format!("{id}\t1\t1\n")).collect();
+    let response = copy(&mut session.world, "item", &data);
+    assert!(response.contains("COPY 28000"), "{response}");
+}

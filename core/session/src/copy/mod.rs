@@ -45,7 +45,7 @@ use basalt_exec::Memory;
 use basalt_pgwire::backend::{self, CopyDirection};
 use basalt_pgwire::{Encoding, Format, Message};
 use basalt_plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::{Insert, Plan, Prepared};
 use basalt_types::{Datum, TextContext};
 
 use super::engine::{Engine, InterruptReason, Tag};
@@ -76,6 +76,8 @@ const PACKED_BYTES_MAX: usize = 16 << 20;
 /// The free memory that inserting packed rows needs, as a multiple of their size. The write set and
 /// the transaction's buffer each have a larger copy.
 const PACKED_COPIES: usize = 6;
+/// The memory in bytes that the check of one key of a row takes, besides the values.
+const KEY_CHECK_BYTES: usize = 64;
 /// The maximum number of packed rows per `INSERT`, as a multiple of the rows inserted before.
 const PACKED_GROWTH: u64 = 3;
 /// The number of rows from which a table is sent in pages.
@@ -376,6 +378,10 @@ impl<E: Engine> Session<E> {
             }
         };
         let prepared = prepared.map_err(without_replan)?;
+        if let Plan::Insert(Insert { table, .. }) = &prepared.plan {
+            let indexes = table.indexes.iter().filter(|index| index.has_entries());
+            loader.other_keys = indexes.count() + table.constraints.foreign_keys.len();
+        }
         loader.inserts.resize(loader.inserts.len().max(slot + 1), None);
         loader.inserts[slot] = Some(prepared.clone());
         Ok(prepared)
@@ -521,6 +527,8 @@ struct CopyLoader<'a> {
     inserted: u64,
     /// Whether the table is not known to need the values of its rows as parameters.
     may_pack: bool,
+    /// The number of keys that a statement buffers for each row, besides the primary key.
+    other_keys: usize,
     /// The batches for the next statement, with their total number of rows and size in bytes.
     pending: Vec<CopyBatch>,
     pending_rows: u64,
@@ -541,6 +549,7 @@ impl CopyLoader<'_> {
             inserted: 0,
             // Names must be looked up, and the fields of rows checked against their domains.
             may_pack: copy.columns.iter().all(|of| of.named_type.is_none() && !of.ty.has_rows()),
+            other_keys: 0,
             pending: Vec::new(),
             pending_rows: 0,
             pending_bytes: 0,
@@ -559,7 +568,9 @@ impl CopyLoader<'_> {
         self.pending_rows += batch.row_count() as u64;
         self.pending_bytes += batch.packed_bytes();
         self.pending.push(batch);
+        let key_bytes = self.pending_bytes + self.pending_rows as usize * KEY_CHECK_BYTES;
         !self.may_pack
+            || self.other_keys * key_bytes >= statement_bytes / 8
             || !has_memory
             || self.pending_rows >= PACKED_GROWTH * self.received
             || self.pending_bytes >= PACKED_BYTES_MAX.min(statement_bytes / 4)
