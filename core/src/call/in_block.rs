@@ -39,7 +39,7 @@ use super::routed_statement::{self, Output, RoutedResult};
 use super::work::run_as_statement;
 use crate::engine::InstanceEngine;
 use crate::message::ResponseKind;
-use crate::query::forward::forwarded_session::ResolvedStatement;
+use crate::query::forward::guest_session::ResolvedStatement;
 use crate::rpc::client::call_leader_interruptible;
 use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;

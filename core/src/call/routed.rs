@@ -38,7 +38,7 @@ use crate::engine::InstanceEngine;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::message::ResponseKind;
 use crate::query::distributed::deferred_fk;
-use crate::query::forward::forwarded_session::ResolvedStatement;
+use crate::query::forward::guest_session::ResolvedStatement;
 use crate::query::state::delegation::{ARGUMENTS_MAX, Predictor};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;

@@ -9,7 +9,7 @@ use basalt_shard::txn::receipts::WriteId;
 use crate::call::{in_block, routed};
 use crate::engine::batch;
 use crate::message::{ExecutionMode, ForwardedRequest, ResponseKind};
-use crate::query::forward::forwarded_session::resolve_all;
+use crate::query::forward::guest_session::resolve_all;
 use crate::query::forward::guest_statement::{self, Progress};
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::forwarded_write::reject_outdated_write;

@@ -42,7 +42,7 @@ use crate::message::{
     BatchExecution, BatchPrepare, ExecutionMode, ForwardedBatch, ForwardedRequest,
     ForwardedStatement, Parameters, RequestKind, ResponseKind,
 };
-use crate::query::forward::forwarded_session::{ResolvedStatement, charge_statement, resolve_all};
+use crate::query::forward::guest_session::{ResolvedStatement, charge_statement, resolve_all};
 use crate::query::forward::guest_statement::try_execute;
 use crate::query::local::attempt::StatementResult;
 use crate::query::planning::specialize;

@@ -15,6 +15,11 @@ use crate::follower::message::QuerySnapshot;
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::message::OneRoundOffer;
 
+/// The tags of the requests, one for each [`ExecutionMode`].
+pub(super) const STATEMENT: u8 = 1;
+pub(super) const ROUTINE: u8 = 50;
+pub(super) const BATCH: u8 = 163;
+
 /// A list of statements of one session, for the leader of `group` or for one of its followers. Its
 /// copies share the list, so that the sender can keep one at little cost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +30,8 @@ pub struct ForwardedRequest {
     pub statements: Arc<[ForwardedStatement]>,
     pub mode: ExecutionMode,
     /// Whether the encoding leaves out the templates, because the recipient should know the
-    /// [handles](crate::transport::templates) of all statements. It is `false` after decoding.
+    /// [handles](crate::transport::statement_handles) of all statements. It is `false` after
+    /// decoding.
     pub omits_templates: bool,
 }
 
@@ -68,6 +74,41 @@ impl ForwardedRequest {
     pub fn is_for_follower(&self) -> bool {
         matches!(self.mode, ExecutionMode::Single) && self.statements[0].follower.is_some()
     }
+}
+
+/// Writes the tag and the fields of `request`.
+pub(super) fn write_request(w: &mut Writer, request: &ForwardedRequest) {
+    let ForwardedRequest { group, statements, mode, omits_templates } = request;
+    w.u8(match mode {
+        ExecutionMode::Single => STATEMENT,
+        ExecutionMode::Routine { .. } => ROUTINE,
+        ExecutionMode::Batch(_) => BATCH,
+    });
+    group.write(w);
+    if let ExecutionMode::Batch(batch) = mode {
+        w.list(statements, |w, statement| statement.write(w, *omits_templates));
+        return ForwardedBatch::write(batch, w);
+    }
+    assert_eq!(statements.len(), 1, "only a batch has several statements");
+    statements[0].write(w, *omits_templates);
+    if let ExecutionMode::Routine { arguments } = mode {
+        w.bytes(arguments);
+    }
+}
+
+/// Reads the fields of the request that has the given `tag`.
+pub(super) fn read_request(tag: u8, r: &mut Reader) -> CodecResult<ForwardedRequest> {
+    let group = Wire::read(r)?;
+    if tag == BATCH {
+        let statements = r.list(ForwardedStatement::read)?;
+        return Ok(ForwardedRequest::batch(group, statements, Wire::read(r)?));
+    }
+    let statement = ForwardedStatement::read(r)?;
+    let mode = match tag {
+        ROUTINE => ExecutionMode::Routine { arguments: r.bytes()? },
+        _ => ExecutionMode::Single,
+    };
+    Ok(ForwardedRequest::new(group, statement, mode))
 }
 
 /// The executions of one replica set's share of a [batch](crate::engine::batch).
@@ -164,8 +205,8 @@ impl Wire for StatementTemplate {
 /// One execution of a statement that another instance has forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedStatement {
-    /// The sender's [handle](crate::transport::templates) for the template, or `None` if that is
-    /// too large to be remembered.
+    /// The sender's [handle](crate::transport::statement_handles) for the template, or `None`
+    /// if that is too large to be remembered.
     pub handle: Option<u64>,
     /// The template. It is `None` only after decoding, if the recipient should know the handle.
     pub template: Option<Arc<StatementTemplate>>,
@@ -193,7 +234,7 @@ pub struct ForwardedStatement {
 
 impl ForwardedStatement {
     /// Encodes the statement. If `omits_template` is set, its handle stands for its template.
-    pub(super) fn write(&self, w: &mut Writer, omits_template: bool) {
+    fn write(&self, w: &mut Writer, omits_template: bool) {
         w.option(self.handle, Writer::u64);
         let template = self.template.as_deref().filter(|_| !omits_template);
         w.option(template, |w, template| template.write(w));
@@ -209,7 +250,7 @@ impl ForwardedStatement {
         self.inbox.write(w);
     }
 
-    pub(super) fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
+    fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
         Ok(ForwardedStatement {
             handle: r.option(Reader::u64)?,
             template: r.option(Wire::read)?.map(Arc::new),

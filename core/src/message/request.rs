@@ -19,8 +19,7 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::cancel_request::{Signal, SignalOutcome};
-use super::format3::{self, BATCH, ROUTINE, STATEMENT};
-use super::forwarded::ForwardedRequest;
+use super::forwarded::{self, BATCH, ForwardedRequest, ROUTINE, STATEMENT};
 use super::stream::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::cold::message::ColdRequest;
@@ -273,7 +272,7 @@ impl RequestKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            RequestKind::Execute(request) => format3::write_request(w, request),
+            RequestKind::Execute(request) => forwarded::write_request(w, request),
             RequestKind::Ring { entry } => {
                 w.u8(2);
                 w.bytes(entry);
@@ -433,7 +432,7 @@ impl RequestKind {
     pub fn read(r: &mut Reader) -> CodecResult<RequestKind> {
         Ok(match r.u8()? {
             tag @ (STATEMENT | ROUTINE | BATCH) => {
-                RequestKind::Execute(format3::read_request(tag, r)?)
+                RequestKind::Execute(forwarded::read_request(tag, r)?)
             }
             // The entry is copied, so that the log does not keep the receive buffer allocated.
             2 => RequestKind::Ring { entry: Bytes::copy_from_slice(&r.bytes()?) },
@@ -569,8 +568,8 @@ pub enum ResponseKind {
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
     WrongBootId(BootId),
-    /// The recipient does not know the statement's [handle](crate::transport::templates), and has
-    /// ignored the request.
+    /// The recipient does not know the statement's [handle](crate::transport::statement_handles),
+    /// and has ignored the request.
     UnknownHandle,
     /// A cluster description.
     Text(String),

@@ -4,7 +4,7 @@
 //! `send` batches outgoing messages, requests and responses into [`frames`], and tracks links. If
 //! the link between two instances is down, a third can `relay` their messages.
 //! [`pending_requests`] retransmits requests and detects duplicates. A forwarded statement names
-//! its text and settings by a handle ([`templates`]).
+//! its text and settings by a handle ([`statement_handles`]).
 //!
 //! Tasks use all of this through [`rpc`](crate::rpc).
 
@@ -21,5 +21,5 @@ pub mod relay_state;
 pub mod request_table;
 mod send;
 pub mod state;
+pub mod statement_handles;
 pub mod streams;
-pub mod templates;

@@ -53,8 +53,8 @@ struct PendingRequest {
     /// See [`RequestKind::survives_leader_change`].
     survives_leader_change: bool,
     addressee: Addressee,
-    /// The statements that were sent without their [templates](super::templates), and their ID if
-    /// they are a `Write`.
+    /// The statements that were sent without their [templates](super::statement_handles), and
+    /// their ID if they are a `Write`.
     abbreviated: Option<(ForwardedRequest, Option<WriteId>)>,
     /// Whether the caller has asked the recipient to stop the request.
     is_interrupted: bool,

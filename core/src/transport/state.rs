@@ -16,8 +16,8 @@ use super::inflight_requests::InflightRequests;
 use super::outcome_queues::OutcomeQueues;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
+use super::statement_handles::{ReceivedTemplates, SentTemplates};
 use super::streams::Streams;
-use super::templates::{ReceivedTemplates, SentTemplates};
 use crate::message::{BootId, Request};
 
 /// How long a replica set that has confirmed its schema version is presumed to be available.

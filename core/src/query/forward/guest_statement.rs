@@ -25,7 +25,7 @@ use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 
 use super::forwarded_rows::{Outbox, column_count};
-use super::forwarded_session::{ResolvedStatement, try_resolve};
+use super::guest_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
 use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind, format3};

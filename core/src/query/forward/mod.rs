@@ -2,7 +2,7 @@
 //! results back.
 
 pub mod forwarded_rows;
-pub mod forwarded_session;
+pub mod guest_session;
 pub mod guest_statement;
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, limits};
 use basalt_session::Call;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 
-use self::forwarded_session::template_of;
+use self::guest_session::template_of;
 use super::planning::needs_routine_context;
 use super::statement::side_effects::SideEffects;
 use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters};

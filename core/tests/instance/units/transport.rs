@@ -138,7 +138,7 @@ mod templates {
     use basalt_base::{GroupId, InstanceId};
     use basalt_runtime::PeerAddr;
 
-    use basalt_core::internals::transport::templates::{
+    use basalt_core::internals::transport::statement_handles::{
         OVERHEAD_BYTES, RECEIVED_BYTES_MAX, ReceivedTemplates, SENT_BYTES_MAX, SentTemplates,
         TEMPLATE_BYTES_MAX, VARIANTS_MAX,
     };

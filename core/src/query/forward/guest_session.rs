@@ -1,5 +1,9 @@
-//! The description of a statement and its session as a [template](crate::transport::templates), and
-//! their reconstruction on the instance to which the statement is forwarded.
+//! Guest sessions: the session and the plan that a leader keeps for each
+//! [statement handle](crate::transport::statement_handles).
+//!
+//! The sender describes a statement and its session as a template. The recipient builds a session
+//! from it once per version of the catalog. All sessions of the sender that have the same user and
+//! settings share that guest, and a request replaces only the parts that differ between executions.
 
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -22,7 +26,7 @@ use crate::query::planning::{needs_routine_context, prepare_long, specialize};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
-use crate::transport::templates::{ResolvedTemplate, SentTemplates};
+use crate::transport::statement_handles::{ResolvedTemplate, SentTemplates};
 use crate::txn::commit::roll_back_in_slices;
 use crate::wait::{self, boxed};
 
