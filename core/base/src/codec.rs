@@ -95,6 +95,13 @@ impl Writer {
         }
     }
 
+    /// Returns whether the frame will be written again in a newer format, so that the rest of this
+    /// pass can be skipped.
+    #[inline]
+    pub fn will_restart(&self) -> bool {
+        self.is_restartable && self.required > self.format
+    }
+
     /// Writes the fields that `write` encodes as one byte string, which [`Reader::nested`] opens.
     /// From format 4 on, they have the format of this writer, and can raise it.
     pub fn nested(&mut self, write: impl FnOnce(&mut Writer)) {
@@ -416,18 +423,24 @@ impl Reader {
     #[inline]
     pub fn varint(&mut self) -> CodecResult<u64> {
         let first = self.u8()?;
-        let mut value = u64::from(first & 0x7f);
-        if first < 0x80 {
-            return Ok(value);
-        }
-        for shift in (7..64).step_by(7) {
-            let byte = self.u8()?;
+        if first < 0x80 { Ok(u64::from(first)) } else { self.long_varint(first) }
+    }
+
+    /// Reads the rest of a varint that has more bytes than its `first`.
+    fn long_varint(&mut self, first: u8) -> CodecResult<u64> {
+        let (rest, mut value) = (&self.rest[..], u64::from(first & 0x7f));
+        for at in 0..9 {
+            let Some(&byte) = rest.get(at) else {
+                self.rest.clear();
+                return self.truncated(1);
+            };
             let part = u64::from(byte & 0x7f);
-            if shift == 63 && part > 1 {
+            if at == 8 && part > 1 {
                 return self.invalid("varint overflows 64 bits");
             }
-            value |= part << shift;
-            if byte & 0x80 == 0 {
+            value |= part << (7 * at + 7);
+            if byte < 0x80 {
+                self.rest.advance(at + 1);
                 return Ok(value);
             }
         }
@@ -471,6 +484,9 @@ impl Reader {
         mut read: impl FnMut(&mut Reader) -> CodecResult<T>,
     ) -> CodecResult<Vec<T>> {
         let count: usize = self.varint_as()?;
+        if count == 0 {
+            return Ok(Vec::new());
+        }
         if count > self.rest.len() {
             return Err(CodecError::Truncated {
                 subject: self.subject,
