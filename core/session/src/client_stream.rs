@@ -622,7 +622,7 @@ pub(super) async fn drive<F: Future>(
 ) -> F::Output {
     let mut future = pin!(future);
     let mut change = shared.next_change(&sessions.spawner);
-    poll_fn(|context| {
+    let output = poll_fn(|context| {
         while Pin::new(&mut change).poll(context).is_ready() {
             change = shared.next_change(&sessions.spawner);
         }
@@ -633,5 +633,7 @@ pub(super) async fn drive<F: Future>(
         }
         future.as_mut().poll(context)
     })
-    .await
+    .await;
+    shared.return_change(change);
+    output
 }

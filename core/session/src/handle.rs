@@ -237,6 +237,8 @@ pub(super) struct SessionShared {
     /// The timer of `transaction_timeout`, while a transaction is subject to it.
     pub transaction_timer: RefCell<Option<Completion<()>>>,
     waker: RefCell<Option<Resolver<()>>>,
+    /// The completion of `waker`, if the task has stopped waiting for it.
+    unused_change: RefCell<Option<Completion<()>>>,
     ticket: FlushTicket,
 }
 
@@ -268,6 +270,7 @@ impl SessionShared {
             waits_for_capacity: Cell::new(false),
             logged_in: Cell::new(false),
             waker: RefCell::new(None),
+            unused_change: RefCell::new(None),
             ticket,
         }
     }
@@ -275,9 +278,20 @@ impl SessionShared {
     /// Returns a completion that resolves the next time the instance wakes the session. It replaces
     /// any earlier one.
     pub fn next_change(&self, spawner: &Spawner) -> Completion<()> {
+        if let Some(unused) = self.unused_change.take()
+            && self.waker.borrow().is_some()
+        {
+            return unused;
+        }
         let (completion, resolver) = spawner.completion();
         *self.waker.borrow_mut() = Some(resolver);
         completion
+    }
+
+    /// Takes back the latest result of [`SessionShared::next_change`] for its next call. A new one
+    /// would cost an allocation, and the end of the old one would wake the task for nothing.
+    pub fn return_change(&self, unused: Completion<()>) {
+        self.unused_change.replace(Some(unused));
     }
 
     pub fn ending(&self) -> Option<InterruptReason> {
