@@ -398,7 +398,7 @@ impl Instance {
                         .works_with_other_process(report.from, report.leaderless_boot)
                 {
                     state.rpc.reachability.watch(report.from, Interest::Active, state.env.now.mono);
-                    state.record_report(report);
+                    state.record_report(*report);
                 }
             }
             Body::ClockCorrection(correction) => state.env.clock.correct(correction),

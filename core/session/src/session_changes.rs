@@ -36,6 +36,11 @@ wire_struct!(NotifyCall { channel, payload });
 wire_struct!(SetConfigCall { name, value, is_local });
 
 impl SessionChanges {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.notifications.is_empty() && self.settings.is_empty()
+    }
+
     /// Records a call of `pg_notify` with the arguments `args`.
     pub fn record_notify(&mut self, args: &[Datum]) {
         let [channel, payload] = [0, 1].map(|at| text_at(args, at).unwrap_or_default());

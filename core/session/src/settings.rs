@@ -14,6 +14,7 @@
 //! Names that contain a dot are custom settings for applications, and accept any text.
 //! Once assigned, a custom setting exists for the rest of the session, with an empty default.
 
+mod changes;
 mod custom;
 mod definitions;
 mod effective;
@@ -28,6 +29,7 @@ mod transfer;
 mod value;
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -134,6 +136,9 @@ pub struct Settings {
     has_reset: bool,
     /// A counter that increases with every change.
     version: u64,
+    /// The latest list that [`Settings::has_changes`] has accepted. A rename or a change of the
+    /// startup values must clear it.
+    known_changes: RefCell<Option<changes::KnownChanges>>,
 }
 
 /// The name by which a role was selected, and its present name.
@@ -257,12 +262,14 @@ impl Settings {
             encoding: Encoding::UTF8,
             has_reset: false,
             version: 0,
+            known_changes: RefCell::default(),
         }
     }
 
     /// Applies a setting from the startup packet. Returns `Ok(Some(warning))` if the value was not
     /// applied but the connection may proceed.
     pub fn set_startup(&mut self, name: &str, text: &str) -> SqlResult<Option<SqlError>> {
+        self.known_changes.take();
         if is_custom(name) {
             check_custom_name(name)?;
             self.custom_startup.insert(name.to_lowercase(), text.to_owned());
@@ -488,6 +495,7 @@ impl Settings {
             present: present.to_owned(),
         };
         self.renames = Some(Rc::new(names.map(rename)));
+        self.known_changes.take();
         self.mark_changed();
     }
 
@@ -684,32 +692,6 @@ impl Settings {
         updates
     }
 
-    /// Returns all explicitly set values as name-value pairs, in the form that
-    /// [`Settings::set_text`] accepts.
-    pub fn changed(&self) -> Vec<(String, String)> {
-        self.changes().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-    }
-
-    /// Returns whether [`Settings::changed`] would return `changed`, without allocating.
-    pub fn has_changes(&self, changed: &[(String, String)]) -> bool {
-        self.changes().eq(changed.iter().map(|(name, value)| (name.as_str(), value.as_str())))
-    }
-
-    fn changes(&self) -> impl Iterator<Item = (&str, &str)> {
-        let SettingValues { builtin, custom } = &*self.overrides.current;
-        let builtin = overlay(entries(&self.startup), entries(builtin));
-        let unset = self.overrides.custom_names.iter().map(|name| (name, ""));
-        let custom = overlay(overlay(unset, entries(&self.custom_startup)), entries(custom));
-        let builtin = builtin.map(|(at, value)| match SETTINGS[*at].name {
-            "role" => ("role", self.present_name(1, value)),
-            name => (name, value),
-        });
-        // Every recent dump assigns this default, and release 0.2 does not know the setting.
-        let builtin =
-            builtin.filter(|(name, value)| *name != "transaction_timeout" || *value != "0");
-        builtin.chain(custom.map(|(name, value)| (name.as_str(), value)))
-    }
-
     /// Returns the effective value of the setting at index `at` of the settings table. A number is
     /// in the setting's base unit, without the suffix that `SHOW` adds.
     fn raw(&self, at: usize) -> Cow<'_, str> {
@@ -806,26 +788,6 @@ impl Setting {
         let message = format!("parameter \"{}\" {reason}", self.name);
         Err(SqlError::new(SqlState::CantChangeRuntimeParam, message))
     }
-}
-
-fn entries<K>(values: &BTreeMap<K, String>) -> impl Iterator<Item = (&K, &str)> {
-    values.iter().map(|(key, value)| (key, value.as_str()))
-}
-
-/// Merges two sequences that are ordered by key. A key that both have gets its value from `upper`.
-fn overlay<K: Ord, V>(
-    lower: impl Iterator<Item = (K, V)>,
-    upper: impl Iterator<Item = (K, V)>,
-) -> impl Iterator<Item = (K, V)> {
-    let (mut lower, mut upper) = (lower.peekable(), upper.peekable());
-    std::iter::from_fn(move || {
-        let Some((next, _)) = upper.peek() else { return lower.next() };
-        if let Some(entry) = lower.next_if(|(key, _)| key < next) {
-            return Some(entry);
-        }
-        lower.next_if(|(key, _)| key == next);
-        upper.next()
-    })
 }
 
 #[cfg(test)]

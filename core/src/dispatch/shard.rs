@@ -47,7 +47,7 @@ pub async fn handle_request(
     let request = match request {
         ShardRequest::Apply { transaction, batch, on_conflict, then } => {
             let applied =
-                boxed(|| apply::apply(instance, transaction, batch, on_conflict, interrupt)).await;
+                boxed(|| apply::apply(instance, transaction, *batch, on_conflict, interrupt)).await;
             match (applied, then) {
                 (Ok(_), Some(then)) => *then,
                 (applied, _) => return applied.unwrap_or_else(ResponseKind::Failed),

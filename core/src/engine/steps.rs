@@ -8,9 +8,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_session::retry::{RetryPolicy, RetryScope};
-use basalt_session::{
-    Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, SessionChanges, Tag,
-};
+use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
 
 use super::dispatch::Outcome::{
     BucketMoving, Deposed, FollowersDeclined, NeedsCoordinator, NoResponse, NotExecuted, NotLeader,
@@ -351,16 +349,18 @@ impl<'a> Dispatcher<'a> {
         rows: &mut dyn RowSink,
     ) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let ResponseKind::Rows { rows: result, changes, report, .. } = response else {
+        let ResponseKind::Rows { rows: result, details, report, .. } = response else {
             return Err(SqlError::internal("unexpected response type"));
         };
         instance.borrow_mut().observe_report(group, *report);
         // Repeat the statement's changes to its session first, because they can affect the format
         // of its rows.
-        let applied = if *changes == SessionChanges::default() {
-            Ok(())
-        } else {
-            changes.apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement))
+        let applied = match details {
+            Some(details) if !details.changes.is_empty() => {
+                let state = instance.borrow();
+                details.changes.apply(&CallContext::new(CallMode::FastPath(&state), statement))
+            }
+            _ => Ok(()),
         };
         // A cancellation comes too late for a write that has committed.
         let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
@@ -435,15 +435,18 @@ fn process_response(
     response: &mut ResponseKind,
     delivered: SqlResult<()>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, warnings, sequences, report, .. } = response else {
+    let ResponseKind::Rows { tag, count, report, details, .. } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
-    let (tag, count, report, warnings) = (*tag, *count, *report, std::mem::take(warnings));
-    if let Some(sequences) = sequences.take() {
-        *effects.change_sequences(call.context) = sequences;
+    let (tag, count, report, mut notices) = (*tag, *count, *report, Vec::new());
+    if let Some(details) = details.take() {
+        notices = as_notices(details.warnings);
+        if let Some(sequences) = details.sequences {
+            *effects.change_sequences(call.context) = sequences;
+        }
     }
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
-        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
+        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices }),
         None => Err(SqlError::internal("unknown command tag in response")),
     });
     let writes = !call.prepared.access.relations.writes.is_empty();

@@ -437,7 +437,7 @@ impl<'a> FollowerRouter<'a> {
             None => Ok(None),
             Some(ResponseKind::Failed(error)) if error.is_other_release() => Ok(None),
             Some(ResponseKind::Failed(error)) => Err(error),
-            Some(ResponseKind::Rows { tag, count, rows: found, warnings, changes, .. }) => {
+            Some(ResponseKind::Rows { tag, count, rows: found, details, .. }) => {
                 let columns = column_count(call.prepared);
                 match read_result(instance, found, columns, call.interrupt, rows).await {
                     // The follower has failed while it streamed the rows.
@@ -447,9 +447,13 @@ impl<'a> FollowerRouter<'a> {
                     }
                     delivered => delivered?,
                 }
-                let state = instance.borrow();
-                changes.apply(&CallContext::new(CallMode::FastPath(&state), statement))?;
-                statement.side_effects.current().warnings.extend(warnings);
+                if let Some(details) = details {
+                    let state = instance.borrow();
+                    details
+                        .changes
+                        .apply(&CallContext::new(CallMode::FastPath(&state), statement))?;
+                    statement.side_effects.current().warnings.extend(details.warnings);
+                }
                 let unknown = || SqlError::internal("unknown command tag in response");
                 CommandTag::from_wire(tag, count).ok_or_else(unknown).map(Some)
             }

@@ -96,14 +96,14 @@ impl State {
                     &self.replicas,
                     id,
                     Lane::Fast,
-                    Body::Report(report),
+                    Body::Report(Box::new(report)),
                 );
             }
             // Broadcast, because a new instance learns the leader only after the governor has heard
             // from it.
             None => {
                 for to in self.membership.known_addresses(&self.env, &self.replicas, &self.rpc) {
-                    self.send(to, Lane::Fast, Body::Report(report.clone()));
+                    self.send(to, Lane::Fast, Body::Report(Box::new(report.clone())));
                 }
             }
         }

@@ -162,7 +162,7 @@ pub struct StatementTemplate {
     pub parameter_types: Vec<SqlType>,
     pub search_path: Vec<String>,
     /// The session's non-default settings, as names and values in the form that `SET` accepts.
-    pub settings: Vec<(String, String)>,
+    pub settings: Arc<[(String, String)]>,
     pub is_hot_standby: bool,
     /// The versions of the definitions used by the sender's plan, from which the client got its
     /// parameter and column descriptions. The recipient's plan must use the same versions.
@@ -194,7 +194,7 @@ impl Wire for StatementTemplate {
             sql: r.string()?,
             parameter_types: Wire::read(r)?,
             search_path: r.list(Reader::string)?,
-            settings: r.list(read_pair)?,
+            settings: r.list(read_pair)?.into(),
             is_hot_standby: r.bool()?,
             definitions: r.list(|r| Ok(CatalogVersion(r.varint()?)))?,
             result_types: r.u32()?,

@@ -25,7 +25,9 @@ pub use self::forwarded::{
     BatchExecution, BatchPrepare, ExecutionMode, ForwardedBatch, ForwardedRequest,
     ForwardedStatement, Parameters, StatementTemplate,
 };
-pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
+pub use self::request::{
+    BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind, ResultDetails,
+};
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{
@@ -41,7 +43,6 @@ use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire,
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
-use basalt_session::SessionChanges;
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -57,6 +58,15 @@ const STATEMENT_BYTES: usize = 44;
 const PROGRESS_BYTES: usize = 32;
 const WRITE_ID_BYTES: usize = 20;
 const RESULT_BYTES: usize = 32;
+/// The typical encoded sizes, in bytes, of any other request without its fields, of a small
+/// response, and of an [`OutcomeNotice`].
+const REQUEST_BYTES: usize = 24;
+const RESPONSE_BYTES: usize = 16;
+const NOTICE_BYTES: usize = 16;
+
+// A body is moved about ten times between two tasks, and a move of over 256 bytes costs twice as
+// much. A response is moved even more often, and up to 128 bytes need no call of `memcpy`.
+const _: () = assert!(size_of::<Body>() <= 256 && size_of::<ResponseKind>() <= 128);
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,7 +93,7 @@ pub enum Body {
     Response(Response),
     SnapshotPull(SnapshotPull),
     SnapshotChunk(SnapshotChunk),
-    Report(Report),
+    Report(Box<Report>),
     /// The ring leader's reply to a report whose sender lacks the cluster's time. Needs format 4.
     ClockCorrection(ClockCorrection),
     Status {
@@ -187,29 +197,23 @@ impl Body {
         matches!(self, Body::Request(_) | Body::Response(_))
     }
 
-    /// Returns the approximate encoded size of a single statement that is named by its handle, or
-    /// of its rows. Returns `None` for any other body, and if a rare field could make it much
-    /// larger.
+    /// Returns the approximate encoded size of a single statement that is named by its handle, of a
+    /// step of a commit, or of their responses. Returns `None` for any other body, and if a rare
+    /// field could make it much larger.
     #[inline]
     pub fn estimated_bytes(&self) -> Option<usize> {
         match self {
-            Body::Request(Request { kind, .. }) => {
-                let request = kind.forwarded().filter(|request| request.omits_templates)?;
-                let (ExecutionMode::Single, [statement]) = (&request.mode, &*request.statements)
-                else {
-                    return None;
-                };
-                let is_plain = statement.channels.is_empty() && statement.sequences.is_none();
-                let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
-                let id = kind.write_id().map_or(0, |_| WRITE_ID_BYTES);
-                is_plain.then_some(STATEMENT_BYTES + progress + id + statement.parameters.bytes())
-            }
-            Body::Response(Response {
-                kind: ResponseKind::Rows { types, rows, warnings, sequences: None, changes, .. },
-                ..
-            }) if warnings.is_empty() && *changes == SessionChanges::default() => {
-                Some(RESULT_BYTES + types.len() + rows.first.len())
-            }
+            Body::Request(request) => estimated_request_bytes(&request.kind),
+            Body::Response(Response { kind, .. }) => match kind {
+                ResponseKind::Rows { rows, details: None, .. } => {
+                    Some(RESULT_BYTES + rows.first.len())
+                }
+                ResponseKind::Done
+                | ResponseKind::Prepared { .. }
+                | ResponseKind::FinalVote(_)
+                | ResponseKind::Stamp(_) => Some(RESPONSE_BYTES),
+                _ => None,
+            },
             _ => None,
         }
     }
@@ -245,6 +249,32 @@ impl Body {
             }
             tag => r.unknown_tag(tag),
         }
+    }
+}
+
+/// Returns the [estimated size](Body::estimated_bytes) of a request.
+fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
+    match kind {
+        RequestKind::Execute(request) if request.omits_templates => {
+            let (ExecutionMode::Single, [statement]) = (&request.mode, &*request.statements) else {
+                return None;
+            };
+            let is_plain = statement.channels.is_empty() && statement.sequences.is_none();
+            let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
+            is_plain.then_some(STATEMENT_BYTES + progress + statement.parameters.bytes())
+        }
+        RequestKind::Write { request, .. } => {
+            Some(WRITE_ID_BYTES + estimated_request_bytes(request)?)
+        }
+        RequestKind::Commit { .. }
+        | RequestKind::Shard {
+            request: ShardRequest::Prepare { .. } | ShardRequest::Validate { .. },
+            ..
+        } => Some(REQUEST_BYTES + PROGRESS_BYTES),
+        RequestKind::Shard { request: ShardRequest::Outcomes(notices), .. } => {
+            Some(REQUEST_BYTES + notices.len() * NOTICE_BYTES)
+        }
+        _ => None,
     }
 }
 
@@ -436,7 +466,7 @@ impl Msg {
                 last: r.bool()?,
                 data: r.bytes()?,
             }),
-            8 => Body::Report(Report::read(&mut r)?),
+            8 => Body::Report(Box::new(Report::read(&mut r)?)),
             94 if r.format() >= cluster_clock::SINCE => Body::ClockCorrection(Wire::read(&mut r)?),
             9 => Body::Status { request: r.varint()? },
             10 => Body::StatusReply { request: r.varint()?, text: r.string()? },

@@ -523,6 +523,30 @@ pub struct Response {
     pub kind: ResponseKind,
 }
 
+/// The rare parts of a statement's result. They are apart from [`ResponseKind::Rows`], because a
+/// response is moved many times on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResultDetails {
+    /// The column types, which only [format 3](super::format3::result_types) needs.
+    pub types: Vec<SqlType>,
+    pub warnings: Vec<SqlError>,
+    /// The session's updated sequence state, if the statement used sequences.
+    pub sequences: Option<SessionSequences>,
+    /// The notifications and settings that the statement's session must take over.
+    pub changes: SessionChanges,
+}
+
+impl ResultDetails {
+    /// Returns the details in the form that a response has them.
+    #[inline]
+    pub fn unless_empty(self) -> Option<Box<ResultDetails>> {
+        let ResultDetails { types, warnings, sequences, changes } = &self;
+        let is_empty =
+            types.is_empty() && warnings.is_empty() && sequences.is_none() && changes.is_empty();
+        (!is_empty).then(|| Box::new(self))
+    }
+}
+
 /// The result carried by a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseKind {
@@ -533,15 +557,10 @@ pub enum ResponseKind {
     Rows {
         tag: u8,
         count: u64,
-        /// The column types, which only [format 3](super::format3::result_types) needs.
-        types: Vec<SqlType>,
         rows: Shipment,
-        warnings: Vec<SqlError>,
-        /// The session's updated sequence state, if the statement used sequences.
-        sequences: Option<SessionSequences>,
-        /// The notifications and settings that the statement's session must take over.
-        changes: SessionChanges,
         report: Option<ReadReport>,
+        /// `None` if all details are empty, as they nearly always are.
+        details: Option<Box<ResultDetails>>,
     },
     /// The index at which a proposed ring entry was applied, or the ring's commit index.
     Applied {
@@ -646,16 +665,10 @@ impl ResponseKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            ResponseKind::Rows {
-                tag,
-                count,
-                types,
-                rows,
-                warnings,
-                sequences,
-                changes,
-                report,
-            } => {
+            ResponseKind::Rows { tag, count, rows, report, details } => {
+                let empty = ResultDetails::default();
+                let ResultDetails { types, warnings, sequences, changes } =
+                    details.as_deref().unwrap_or(&empty);
                 w.u8(1);
                 w.u8(*tag);
                 w.varint(*count);
@@ -820,16 +833,18 @@ impl ResponseKind {
 
     pub fn read(r: &mut Reader) -> CodecResult<ResponseKind> {
         Ok(match r.u8()? {
-            1 => ResponseKind::Rows {
-                tag: r.u8()?,
-                count: r.varint()?,
-                types: Wire::read(r)?,
-                rows: Wire::read(r)?,
-                warnings: Wire::read(r)?,
-                sequences: Wire::read(r)?,
-                changes: Wire::read(r)?,
-                report: Wire::read(r)?,
-            },
+            1 => {
+                let (tag, count, types, rows) =
+                    (r.u8()?, r.varint()?, Wire::read(r)?, Wire::read(r)?);
+                let details = ResultDetails {
+                    types,
+                    warnings: Wire::read(r)?,
+                    sequences: Wire::read(r)?,
+                    changes: Wire::read(r)?,
+                };
+                let (report, details) = (Wire::read(r)?, details.unless_empty());
+                ResponseKind::Rows { tag, count, rows, report, details }
+            }
             21 => ResponseKind::BucketsPinned { ring_index: Wire::read(r)?, clock: Wire::read(r)? },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
             60 => ResponseKind::ReadIndex(Wire::read(r)?),

@@ -1,22 +1,23 @@
 //! The peer addresses that an instance has learned from incoming messages.
 
-use std::collections::BTreeMap;
-
 use basalt_base::InstanceId;
 use basalt_runtime::PeerAddr;
+use basalt_runtime::sorted_map::SortedMap;
 
 /// A one-to-one mapping between instances and their addresses.
 #[derive(Debug, Default)]
 pub struct AddressBook {
-    addresses: BTreeMap<InstanceId, PeerAddr>,
-    instances: BTreeMap<PeerAddr, InstanceId>,
+    addresses: SortedMap<InstanceId, PeerAddr>,
+    instances: SortedMap<PeerAddr, InstanceId>,
 }
 
 impl AddressBook {
+    #[inline]
     pub fn get(&self, id: InstanceId) -> Option<&PeerAddr> {
         self.addresses.get(&id)
     }
 
+    #[inline]
     pub fn instance_at(&self, address: &PeerAddr) -> Option<InstanceId> {
         self.instances.get(address).copied()
     }
@@ -30,9 +31,10 @@ impl AddressBook {
         if let Some(previous) = self.addresses.remove(&id) {
             self.instances.remove(&previous);
         }
-        if let Some(other) = self.instances.insert(address.clone(), id) {
+        if let Some(other) = self.instances.remove(&address) {
             self.addresses.remove(&other);
         }
+        self.instances.insert(address.clone(), id);
         self.addresses.insert(id, address);
     }
 }

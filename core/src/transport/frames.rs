@@ -5,9 +5,9 @@
 //! waits, such as the request to forget an ended transaction, even waits for the frame of a later
 //! turn. The items of a frame are handled in the order in which they were sent.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Mono, PeerAddr};
 
 use crate::message::Body;
@@ -17,8 +17,8 @@ const DELAY_MAX: Duration = Duration::from_millis(5);
 /// The number of items, and their size in bytes, at which a frame is sent at once.
 pub const FRAME_ITEMS_MAX: usize = 256;
 pub const FRAME_BYTES_MAX: usize = 32 << 10;
-/// The number of items for which a new frame has room.
-const FIRST_CAPACITY: usize = 4;
+/// The smallest number of items for which a new frame has room.
+const CAPACITY_MIN: usize = 4;
 
 /// The time by which an item is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,9 @@ pub struct Frame {
 /// The unsent frames, by peer.
 #[derive(Debug, Default)]
 pub struct Frames {
-    waiting: BTreeMap<PeerAddr, Frame>,
+    waiting: SortedMap<PeerAddr, Frame>,
+    /// The number of items in the latest frame that became due, which predicts that of the next.
+    recent_items: usize,
 }
 
 impl Frames {
@@ -60,8 +62,8 @@ impl Frames {
         let frame = match self.waiting.get_mut(to) {
             Some(frame) => frame,
             None => {
-                let empty = Frame { items: Vec::with_capacity(FIRST_CAPACITY), bytes: 0, due };
-                self.waiting.entry(to.clone()).or_insert(empty)
+                let items = Vec::with_capacity(self.recent_items.max(CAPACITY_MIN));
+                self.waiting.get_or_insert_with(to.clone(), || Frame { items, bytes: 0, due })
             }
         };
         frame.items.push(body);
@@ -76,8 +78,10 @@ impl Frames {
 
     /// Removes and returns a frame that is due at `now`, with its peer.
     pub fn take_due(&mut self, now: Mono) -> Option<(PeerAddr, Frame)> {
-        let (to, _) = self.waiting.iter().find(|(_, frame)| frame.due <= now)?;
-        self.waiting.remove_entry(&to.clone())
+        let to = self.waiting.iter().find(|(_, frame)| frame.due <= now)?.0.clone();
+        let frame = self.waiting.remove(&to)?;
+        self.recent_items = frame.items.len();
+        Some((to, frame))
     }
 
     /// Returns the earliest time at which a frame is due.

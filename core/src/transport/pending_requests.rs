@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 use basalt_shard::txn::receipts::WriteId;
 
@@ -32,7 +33,6 @@ use crate::message::{BootId, ForwardedRequest, Request, RequestKind, Response, R
 
 /// The outcome of an RPC.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly every outcome is a response")]
 pub enum RpcOutcome {
     Response(ResponseKind),
     /// The request was definitely not executed, for example because no leader was reachable before
@@ -77,7 +77,7 @@ pub struct PendingRequests {
     waiting: RequestTable<PendingRequest>,
     next: u64,
     /// The last boot ID that each peer reported.
-    boots: BTreeMap<InstanceId, BootId>,
+    boots: SortedMap<InstanceId, BootId>,
     /// The requests to retransmit, each with the time at which it was first sent. Those that have
     /// ended are removed at `resend_at`.
     copies: BTreeMap<u64, (Mono, Box<RequestKind>)>,
@@ -102,7 +102,7 @@ const RETRANSMITTED_BYTES_MAX: usize = 16 << 10;
 pub struct RequestDedup {
     /// This process's boot ID. Only requests that carry it are executed.
     pub boot: BootId,
-    seen: BTreeMap<PeerAddr, SeenIds>,
+    seen: SortedMap<PeerAddr, SeenIds>,
     /// The latest responses to requests that their callers retransmit, oldest first.
     responses: VecDeque<(PeerAddr, Response)>,
 }
@@ -127,6 +127,7 @@ impl SeenIds {
     fn insert(&mut self, id: u64) -> bool {
         let is_near = |last: &u64| last.abs_diff(id) < PROCESS_ID_DISTANCE;
         match self.0.iter().position(|ids| ids.back().is_some_and(is_near)) {
+            Some(0) => {}
             Some(position) => self.0[..=position].rotate_right(1),
             None => {
                 self.0.truncate(DEDUP_PROCESSES_MAX - 1);
@@ -134,9 +135,14 @@ impl SeenIds {
             }
         }
         let ids = &mut self.0[0];
-        let is_highest = ids.back().is_none_or(|last| *last < id);
-        let found = if is_highest { Err(ids.len()) } else { ids.binary_search(&id) };
-        let Err(position) = found else { return false };
+        if ids.back().is_none_or(|last| *last < id) {
+            if ids.len() == DEDUP_WINDOW {
+                ids.pop_front();
+            }
+            ids.push_back(id);
+            return true;
+        }
+        let Err(position) = ids.binary_search(&id) else { return false };
         if ids.len() < DEDUP_WINDOW {
             ids.insert(position, id);
         } else if position > 0 {
@@ -149,7 +155,7 @@ impl SeenIds {
 
 impl RequestDedup {
     pub fn new(boot: BootId) -> RequestDedup {
-        RequestDedup { boot, seen: BTreeMap::new(), responses: VecDeque::new() }
+        RequestDedup { boot, seen: SortedMap::default(), responses: VecDeque::new() }
     }
 
     /// Keeps the response `kind` to the request `id` from `caller`, which may be retransmitted.
@@ -173,7 +179,7 @@ impl RequestDedup {
     pub fn is_new(&mut self, from: &PeerAddr, id: u64) -> bool {
         let is_new = match self.seen.get_mut(from) {
             Some(seen) => seen.insert(id),
-            None => self.seen.entry(from.clone()).or_default().insert(id),
+            None => self.seen.get_or_insert_with(from.clone(), SeenIds::default).insert(id),
         };
         if !is_new {
             basalt_runtime::sometimes!("requests: duplicate delivery");
@@ -190,7 +196,7 @@ impl PendingRequests {
         PendingRequests {
             waiting: RequestTable::default(),
             next: first >> 1,
-            boots: BTreeMap::new(),
+            boots: SortedMap::default(),
             copies: BTreeMap::new(),
             resend_at: Mono::NEVER,
             expires_at: Mono::NEVER,

@@ -15,7 +15,7 @@
 //! keeps its ID, so it is still [executed at most once](super::pending_requests). Only the encoding
 //! omits a template: within a process, a request always has a pointer to it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
@@ -23,6 +23,7 @@ use basalt_base::{CatalogVersion, InstanceId};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
 use basalt_runtime::PeerAddr;
+use basalt_runtime::sorted_map::SortedMap;
 use basalt_session::SessionContext;
 use basalt_session::settings::Settings;
 
@@ -49,9 +50,9 @@ fn size_of_template(template: &StatementTemplate) -> usize {
 /// The templates to which this process has given handles.
 pub struct SentTemplates {
     /// The templates by handle, oldest first.
-    entries: BTreeMap<u64, SentTemplate>,
+    entries: SortedMap<u64, SentTemplate>,
     /// The handles of each query ID, newest first.
-    by_query: BTreeMap<i64, Vec<u64>>,
+    by_query: SortedMap<i64, Vec<u64>>,
     next_handle: u64,
     bytes: usize,
 }
@@ -60,7 +61,7 @@ struct SentTemplate {
     template: Arc<StatementTemplate>,
     query_id: i64,
     /// The instances to which the template has been sent.
-    recipients: BTreeSet<InstanceId>,
+    recipients: Vec<InstanceId>,
 }
 
 impl SentTemplates {
@@ -76,10 +77,13 @@ impl SentTemplates {
         query_id: i64,
         is_match: impl Fn(&StatementTemplate) -> bool,
     ) -> Option<(u64, Arc<StatementTemplate>)> {
-        let handles = self.by_query.get(&query_id)?.iter();
-        let mut templates = handles.map(|handle| (*handle, &self.entries[handle].template));
-        let (handle, template) = templates.find(|(_, template)| is_match(template))?;
-        Some((handle, template.clone()))
+        for handle in self.by_query.get(&query_id)? {
+            let template = &self.entries.get(handle).expect("the handle is in use").template;
+            if is_match(template) {
+                return Some((*handle, template.clone()));
+            }
+        }
+        None
     }
 
     /// Returns a new handle for `template`, or `None` if it is too large. May evict older handles.
@@ -93,12 +97,13 @@ impl SentTemplates {
             self.remove(*handle);
         }
         while self.bytes + bytes > SENT_BYTES_MAX {
-            self.remove(*self.entries.keys().next().expect("the bytes belong to entries"));
+            let oldest = *self.entries.keys().next().expect("the bytes belong to entries");
+            self.remove(oldest);
         }
         self.next_handle += 1;
         self.bytes += bytes;
-        self.by_query.entry(query_id).or_default().insert(0, self.next_handle);
-        let entry = SentTemplate { template, query_id, recipients: BTreeSet::new() };
+        self.by_query.get_or_insert_with(query_id, Vec::new).insert(0, self.next_handle);
+        let entry = SentTemplate { template, query_id, recipients: Vec::new() };
         self.entries.insert(self.next_handle, entry);
         Some(self.next_handle)
     }
@@ -125,7 +130,14 @@ impl SentTemplates {
         let mut are_known = true;
         for statement in request.statements.iter() {
             let entry = statement.handle.and_then(|handle| self.entries.get_mut(&handle));
-            are_known &= entry.is_some_and(|entry| !entry.recipients.insert(to));
+            let Some(SentTemplate { recipients, .. }) = entry else {
+                are_known = false;
+                continue;
+            };
+            if let Err(position) = recipients.binary_search(&to) {
+                recipients.insert(position, to);
+                are_known = false;
+            }
         }
         are_known
     }

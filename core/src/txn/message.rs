@@ -49,7 +49,7 @@ pub enum ShardRequest {
     /// which is a `Prepare` or a `Validate`, if that succeeds.
     Apply {
         transaction: TransactionProgress,
-        batch: ApplyBatch,
+        batch: Box<ApplyBatch>,
         on_conflict: OnLockConflict,
         then: Option<Box<ShardRequest>>,
     },

@@ -104,7 +104,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         sql: "SELECT $1".into(),
         parameter_types: vec![SqlType::Int4],
         search_path: vec!["public".into()],
-        settings: vec![("a".into(), "b".into())],
+        settings: [("a".into(), "b".into())].into(),
         is_hot_standby: false,
         definitions: vec![CatalogVersion(3)],
         result_types: 7,
@@ -172,13 +172,14 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
             "rows",
             response(ResponseKind::Rows {
                 report: None,
-                changes: Default::default(),
                 tag: 1,
                 count: 1,
-                types: vec![SqlType::Int4],
                 rows,
-                warnings: vec![error.clone()],
-                sequences: None,
+                details: Some(Box::new(basalt_core::message::ResultDetails {
+                    types: vec![SqlType::Int4],
+                    warnings: vec![error.clone()],
+                    ..Default::default()
+                })),
             }),
         ),
         ("not-leader", response(ResponseKind::NotLeader(Some(id)))),
@@ -186,7 +187,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("snapshot-chunk", Body::SnapshotChunk(chunk)),
         (
             "report",
-            Body::Report(Report {
+            Body::Report(Box::new(Report {
                 health: Default::default(),
                 from: id,
                 leaving: false,
@@ -197,7 +198,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 leaderless_boot: None,
                 rows: None,
                 load: None,
-            }),
+            })),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),
         ("hello", Body::Hello(hello)),

@@ -52,6 +52,7 @@ impl Settings {
     /// Makes the session a hot standby, which by default reads from its own instance.
     pub fn enter_hot_standby(&mut self) {
         self.is_hot_standby = true;
+        self.known_changes.take();
         self.startup.entry(position("read_preference")).or_insert_with(|| "any".to_owned());
         self.refresh();
     }

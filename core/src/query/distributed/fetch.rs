@@ -294,7 +294,7 @@ impl RemoteExecutor<'_> {
             wanted.retain(|row| !unavailable.contains(row));
             for batch in batches(wanted, mode, Vec::new(), Vec::new(), 0) {
                 let (transaction, rows) = (self.transaction.progress(group), batch.locks.clone());
-                let on_conflict = OnLockConflict::Skip;
+                let (batch, on_conflict) = (Box::new(batch), OnLockConflict::Skip);
                 let request = ShardRequest::Apply { transaction, batch, on_conflict, then: None };
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == rows.len() => {
@@ -389,7 +389,7 @@ impl RemoteExecutor<'_> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         for batch in batches(locks, mode, writes, orders, entry_rows) {
             let (has_locks, is_last) = (!batch.locks.is_empty(), batch.is_last);
-            let transaction = self.transaction.progress(group);
+            let (transaction, batch) = (self.transaction.progress(group), Box::new(batch));
             self.call(group, ShardRequest::Apply { transaction, batch, on_conflict, then: None })
                 .await?;
             if is_last {

@@ -77,7 +77,7 @@ pub fn template_of(
         sql: prepared.text.to_string(),
         parameter_types: prepared.params.clone(),
         search_path: context.search_path.to_vec(),
-        settings: settings.changed(),
+        settings: settings.changed().into(),
         is_hot_standby: settings.is_hot_standby(),
         definitions: definitions.clone(),
         result_types,
@@ -257,7 +257,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
     let session_user = template.session_user.as_deref().unwrap_or(&user.name);
     let is_superuser = user.is_superuser();
     let mut settings = Settings::new(&LoginInfo { user: session_user, superuser: is_superuser });
-    for (name, value) in &template.settings {
+    for (name, value) in template.settings.iter() {
         match name.as_str() {
             "session_authorization" => continue,
             // Skip the membership check, because the template's user determines the privileges.

@@ -28,7 +28,7 @@ use super::forwarded_rows::{Outbox, column_count};
 use super::guest_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
-use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind, format3};
+use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind, ResultDetails, format3};
 use crate::query::local::attempt::StatementResult;
 use crate::query::local::{self, on_follower};
 use crate::query::planning::Specialization;
@@ -277,15 +277,18 @@ impl GuestStatement {
         let small = if is_streamed { None } else { writer.take_small(buffer) };
         let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
         let spooled = small.is_none().then(|| Box::new((writer.take_rows(), first_bytes_max)));
-        let response = ResponseKind::Rows {
-            tag,
-            count,
+        let details = ResultDetails {
             types: self.types,
-            rows: Shipment { first: small.unwrap_or_default(), rest: None },
             warnings: self.side_effects.take_warnings(),
             sequences,
             changes: self.side_effects.session_changes(),
+        };
+        let response = ResponseKind::Rows {
+            tag,
+            count,
+            rows: Shipment { first: small.unwrap_or_default(), rest: None },
             report: of_reads.or_else(|| position_report(&state.replicas)),
+            details: details.unless_empty(),
         };
         PendingResponse { response, commits, spooled }
     }

@@ -9,8 +9,8 @@ use basalt_types::SqlType;
 
 use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
-use crate::message::ResponseKind;
 use crate::message::stream::Shipment;
+use crate::message::{ResponseKind, ResultDetails};
 use crate::rpc::row_codec::ResultWriter;
 
 /// The maximum size of the `RETURNING` rows that are logged, in bytes.
@@ -35,22 +35,22 @@ impl ReceiptSource<'_> {
     pub fn receipt(self, tag: CommandTag) -> Receipt {
         let writer = self.rows.borrow();
         let (tag, count) = tag.to_wire();
-        let response =
-            match writer.copy_rows(LOGGED_ROWS_BYTES_MAX) {
-                Some(first) => ResponseKind::Rows {
-                    tag,
-                    count,
-                    types: self.types.to_vec(),
-                    rows: Shipment { first, rest: None },
-                    warnings: Vec::new(),
-                    sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
-                    changes: self.side_effects.session_changes(),
-                    report: None,
-                },
-                None => ResponseKind::Failed(outcome_unknown().with_detail(
-                    "The statement committed, but the rows that it returned were lost.",
-                )),
-            };
+        let details = ResultDetails {
+            types: self.types.to_vec(),
+            warnings: Vec::new(),
+            sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
+            changes: self.side_effects.session_changes(),
+        };
+        let response = match writer.copy_rows(LOGGED_ROWS_BYTES_MAX) {
+            Some(first) => {
+                let (rows, details) = (Shipment { first, rest: None }, details.unless_empty());
+                ResponseKind::Rows { tag, count, rows, report: None, details }
+            }
+            None => {
+                let detail = "The statement committed, but the rows that it returned were lost.";
+                ResponseKind::Failed(outcome_unknown().with_detail(detail))
+            }
+        };
         Receipt { id: self.id, response: response.encode() }
     }
 }

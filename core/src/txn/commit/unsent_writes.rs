@@ -38,7 +38,7 @@ impl UnsentWrites {
         match self.0.borrow_mut().remove(&group) {
             Some((transaction, batch)) => {
                 let (on_conflict, then) = (OnLockConflict::Refuse, Some(Box::new(request)));
-                ShardRequest::Apply { transaction, batch, on_conflict, then }
+                ShardRequest::Apply { transaction, batch: Box::new(batch), on_conflict, then }
             }
             None => request,
         }
@@ -57,7 +57,7 @@ impl UnsentWrites {
         let (transaction, batch) = self.0.borrow_mut().remove(&group)?;
         Some(ShardRequest::Apply {
             transaction,
-            batch,
+            batch: Box::new(batch),
             on_conflict: OnLockConflict::Refuse,
             then: None,
         })

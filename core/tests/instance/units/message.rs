@@ -235,7 +235,7 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let ranked = basalt_exec::RankedWrite { last: rank(1), earlier: vec![(rank(0), None)] };
     let orders = vec![RowOrder::Ranked(ranked.into()), RowOrder::Unknown, RowOrder::Independent];
     let (locks, mode) = (rows.clone(), RowLock::KeyShare);
-    let batch = ApplyBatch { locks, mode, writes, orders, part: 2, is_last: true };
+    let batch = Box::new(ApplyBatch { locks, mode, writes, orders, part: 2, is_last: true });
     let apply = |on_conflict, then| {
         let batch = batch.clone();
         ShardRequest::Apply { transaction, batch, on_conflict, then }
@@ -363,7 +363,7 @@ fn every_body_round_trips() {
                     sql: "select $1".into(),
                     parameter_types: vec![SqlType::Int4; 2],
                     search_path: vec!["s".into(), "public".into()],
-                    settings: vec![("datestyle".into(), "ISO".into())],
+                    settings: [("datestyle".into(), "ISO".into())].into(),
                     is_hot_standby: true,
                     definitions: vec![CatalogVersion(300)],
                     result_types: 7,
@@ -396,11 +396,12 @@ fn every_body_round_trips() {
         kind: ResponseKind::Rows {
             tag: 1,
             count: 1,
-            types: vec![SqlType::Int4],
             rows: rows.clone(),
-            warnings: vec![SqlError::new(SqlState::Warning, "careful")],
-            sequences: None,
-            changes: basalt_session::SessionChanges::default(),
+            details: Some(Box::new(basalt_core::message::ResultDetails {
+                types: vec![SqlType::Int4],
+                warnings: vec![SqlError::new(SqlState::Warning, "careful")],
+                ..Default::default()
+            })),
             report: Some(report()),
         },
     }));
@@ -411,7 +412,7 @@ fn every_body_round_trips() {
         ),
     }));
     round_trip(Body::ClockCorrection(ClockCorrection { local_epoch: -5, cluster_epoch: 6 }));
-    round_trip(Body::Report(Report {
+    round_trip(Body::Report(Box::new(Report {
         health: Default::default(),
         clock: Some(ClockReading { mono_us: 7, local_epoch: -5, cluster_epoch: Some(6) }),
         leaderless_boot: Some(8),
@@ -434,7 +435,7 @@ fn every_body_round_trips() {
             is_needed: true,
             is_degraded: true,
         }],
-    }));
+    })));
     let kind = RequestKind::Commit {
         group: GroupId(1),
         transaction: progress(),
