@@ -71,7 +71,7 @@ pub use memory::Memory;
 pub use operators::cte::{CteRows, CteSource};
 pub use operators::join::KeptTables;
 pub use remote::prefetch::announce_inserted_nextval;
-pub use sink::{BoundedRows, Flow, NullSink, RowBuffer, RowSink};
+pub use sink::{BoundedRows, ColumnFormats, Flow, NullSink, RowBuffer, RowSink};
 pub use spill::spool::{Spool, SpoolSpace};
 pub use sql_runner::SqlRunner;
 pub use storage_reader::{

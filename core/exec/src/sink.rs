@@ -2,9 +2,11 @@
 
 use std::task::Poll;
 
-use basalt_base::SqlResult;
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{SqlError, SqlResult, Wire};
+use basalt_plan::ResultColumn;
 use basalt_types::schema::ColumnIndex;
-use basalt_types::{Datum, RowRef};
+use basalt_types::{Datum, FormatSettings, RowRef};
 
 use crate::memory::Memory;
 
@@ -41,6 +43,43 @@ pub trait RowSink {
     /// Consumes the given columns of an encoded row as one result row.
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.row(&row.project(columns)?)
+    }
+
+    /// Returns the formats with which another instance can write the `DataRow` messages that this
+    /// sink would write, given their `columns` and the `style` of their text. Returns `None` if the
+    /// sink needs values.
+    fn message_formats(&self, _: &[ResultColumn], _: &FormatSettings) -> Option<ColumnFormats> {
+        None
+    }
+
+    /// Consumes whole `DataRow` messages in the [formats](RowSink::message_formats) of this sink.
+    fn messages(&mut self, _: &[u8]) -> SqlResult<()> {
+        Err(SqlError::internal("received encoded rows instead of values"))
+    }
+}
+
+/// The columns of a result that are in binary format instead of text, with one bit for each. The
+/// highest bit also applies to all later columns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ColumnFormats(pub u64);
+
+impl ColumnFormats {
+    /// The number of columns that have a bit of their own.
+    pub const DISTINCT_MAX: usize = u64::BITS as usize;
+
+    #[inline]
+    pub fn is_binary(self, column: usize) -> bool {
+        self.0 != 0 && (self.0 >> column.min(Self::DISTINCT_MAX - 1)) & 1 == 1
+    }
+}
+
+impl Wire for ColumnFormats {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.0);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<ColumnFormats> {
+        r.varint().map(ColumnFormats)
     }
 }
 

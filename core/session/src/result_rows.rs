@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::spill::spool::BLOCK_BYTES_MAX;
-use basalt_exec::{Memory, RowSink};
+use basalt_exec::{ColumnFormats, Memory, RowSink};
 use basalt_expr::StyleChanges;
 use basalt_pgwire::backend::DataRow;
 use basalt_pgwire::{Encoding, Format, Formats};
@@ -27,26 +27,54 @@ const UNCOUNTED_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResultFormats {
     codes: Vec<Format>,
+    /// The formats if there are no `codes`.
+    without_codes: ColumnFormats,
+}
+
+impl From<ColumnFormats> for ResultFormats {
+    #[inline]
+    fn from(formats: ColumnFormats) -> ResultFormats {
+        ResultFormats { codes: Vec::new(), without_codes: formats }
+    }
 }
 
 impl ResultFormats {
     /// Returns formats that use `format` for every column.
     pub fn all(format: Format) -> ResultFormats {
-        ResultFormats { codes: vec![format] }
+        ResultFormats { codes: vec![format], ..ResultFormats::default() }
     }
 
     /// Replaces the formats with the codes from a `Bind` message, reusing the allocation.
     pub fn assign(&mut self, formats: Formats<'_>) {
         self.codes.clear();
+        self.without_codes = ColumnFormats::default();
         self.codes.extend((0..formats.count()).map(|k| formats.get(k)));
     }
 
     pub fn get(&self, column: usize) -> Format {
         match self.codes.as_slice() {
+            [] if self.without_codes.is_binary(column) => Format::Binary,
             [] => Format::Text,
             [all] => *all,
             each => each.get(column).copied().unwrap_or_default(),
         }
+    }
+
+    /// Returns the formats of this number of `columns`, or `None` if too many of them differ.
+    fn compact(&self, columns: usize) -> Option<ColumnFormats> {
+        if self.codes.is_empty() {
+            return Some(self.without_codes);
+        }
+        let mut formats = ColumnFormats::default();
+        for column in 0..columns {
+            let is_binary = self.get(column) == Format::Binary;
+            if column < ColumnFormats::DISTINCT_MAX {
+                formats.0 |= u64::from(is_binary) << column;
+            } else if formats.is_binary(column) != is_binary {
+                return None;
+            }
+        }
+        Some(formats)
     }
 }
 
@@ -167,6 +195,12 @@ impl<'a> RowWriter<'a> {
             data.abandon(self.out);
             return Err(error);
         }
+        self.end_row()
+    }
+
+    /// Counts the row that has just been written, and moves a full block to the overflow.
+    #[inline(always)]
+    fn end_row(&mut self) -> SqlResult<()> {
         self.rows += 1;
         let block = &self.out[self.start..];
         if let Some(Overflow { rows, limit }) = &mut self.overflow
@@ -360,6 +394,49 @@ impl RowSink for RowWriter<'_> {
             writer.stored_value(k, row.raw(at)?, data)
         })
     }
+
+    fn message_formats(
+        &self,
+        columns: &[ResultColumn],
+        style: &FormatSettings,
+    ) -> Option<ColumnFormats> {
+        let is_same_type = |(own, other): (&ResultColumn, &ResultColumn)| own.ty == other.ty;
+        let has_columns = std::ptr::eq(self.columns, columns)
+            || self.columns.len() == columns.len()
+                && self.columns.iter().zip(columns).all(is_same_type);
+        if !has_columns || self.presentation.encoding.converts() || self.style() != style {
+            return None;
+        }
+        self.presentation.formats.compact(columns.len())
+    }
+
+    /// Appends the messages. Has the errors of [`RowWriter::row`], and fails with XX000 if a message
+    /// is not a whole `DataRow`.
+    fn messages(&mut self, mut messages: &[u8]) -> SqlResult<()> {
+        while !messages.is_empty() {
+            let (width, length) = measure_data_row(messages)
+                .ok_or_else(|| SqlError::internal("malformed DataRow message in a response"))?;
+            self.check_width(width)?;
+            let (start, (message, rest)) = (self.out.len(), messages.split_at(length));
+            self.out.extend_from_slice(message);
+            if self.out.len() > self.reserved {
+                self.reserve().inspect_err(|_| self.out.truncate(start))?;
+            }
+            self.end_row()?;
+            messages = rest;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of values and the size in bytes of the `DataRow` message with which `messages`
+/// start, or `None` if they do not start with a whole one.
+fn measure_data_row(messages: &[u8]) -> Option<(usize, usize)> {
+    let header = messages.first_chunk::<7>()?;
+    let [b'D', length @ .., high, low] = *header else { return None };
+    let (width, length) =
+        (u16::from_be_bytes([high, low]), u32::from_be_bytes(length) as usize + 1);
+    (header.len() <= length && length <= messages.len()).then_some((width.into(), length))
 }
 
 #[cfg(test)]
@@ -404,7 +481,7 @@ mod tests {
         layout.encode(&datums, &mut stored).unwrap();
         let all: Vec<ColumnIndex> = (0..columns.len() as ColumnIndex).collect();
         for codes in [vec![], vec![Format::Binary]] {
-            let formats = ResultFormats { codes };
+            let formats = ResultFormats { codes, ..ResultFormats::default() };
             let (mut a, mut b) = (Vec::new(), Vec::new());
             RowWriter::new(&mut a, &columns, plain(&formats), 1 << 20, &unlimited_memory())
                 .row(&datums)
@@ -415,6 +492,24 @@ mod tests {
             assert_eq!(a, b);
             assert_eq!(a[0], b'D');
         }
+    }
+
+    #[test]
+    fn only_whole_messages_of_the_right_width_are_copied() {
+        let (columns, formats) = ([column(SqlType::Text)], ResultFormats::default());
+        let (mut messages, mut copy, memory) = (Vec::new(), Vec::new(), unlimited_memory());
+        let mut writer = RowWriter::new(&mut messages, &columns, plain(&formats), 99, &memory);
+        writer.row(&[Datum::text("a")]).and(writer.row(&[Datum::Null])).unwrap();
+        let mut writer = RowWriter::new(&mut copy, &columns, plain(&formats), 30, &memory);
+        for malformed in
+            [&messages[..11], b"E\0\0\0\x06\0\x01", b"D\0\0\0\0\0\x01", b"D\0\0\0\x06\0\0"]
+        {
+            assert_eq!(writer.messages(malformed).unwrap_err().state, SqlState::InternalError);
+        }
+        writer.messages(&messages).unwrap();
+        assert_eq!(writer.messages(&messages).unwrap_err().state, SqlState::ProgramLimitExceeded);
+        assert_eq!(writer.rows(), 2);
+        assert_eq!(copy, messages);
     }
 
     #[test]
@@ -466,7 +561,7 @@ mod tests {
         let mut stored = Vec::new();
         layout.encode(std::slice::from_ref(&long), &mut stored).unwrap();
         for codes in [vec![], vec![Format::Binary]] {
-            let formats = ResultFormats { codes };
+            let formats = ResultFormats { codes, ..ResultFormats::default() };
             let mut out = b"earlier".to_vec();
             let memory = unlimited_memory();
             let mut writer = RowWriter::new(&mut out, &columns, plain(&formats), 25_000, &memory);

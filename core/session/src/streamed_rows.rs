@@ -7,10 +7,10 @@
 use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_exec::{Flow, RowSink};
-use basalt_plan::{Plan, Prepared};
+use basalt_exec::{ColumnFormats, Flow, RowSink};
+use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_types::schema::ColumnIndex;
-use basalt_types::{Datum, RowRef};
+use basalt_types::{Datum, FormatSettings, RowRef};
 use bytes::Bytes;
 
 use crate::engine::Outcome;
@@ -97,6 +97,18 @@ impl RowSink for StreamedRows<'_> {
 
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.writer.stored(row, columns)
+    }
+
+    fn message_formats(
+        &self,
+        columns: &[ResultColumn],
+        style: &FormatSettings,
+    ) -> Option<ColumnFormats> {
+        self.writer.message_formats(columns, style)
+    }
+
+    fn messages(&mut self, messages: &[u8]) -> SqlResult<()> {
+        self.writer.messages(messages)
     }
 
     fn restart(&mut self) {

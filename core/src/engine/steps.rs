@@ -21,7 +21,7 @@ use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
 use crate::query::distributed::coordinator;
-use crate::query::forward::forwarded_rows::{Inbox, column_count};
+use crate::query::forward::forwarded_rows::Inbox;
 use crate::query::local::attempt::StatementResult;
 use crate::query::route::Route;
 use crate::query::sequences::remote_sequences::check_sequence_unchanged;
@@ -34,6 +34,7 @@ use crate::query::statement::side_effects::SideEffects;
 use crate::query::{forward, local};
 use crate::replicas::Replicas;
 use crate::rpc::client::PendingCall;
+use crate::rpc::row_codec::RowEncoding;
 use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
@@ -263,9 +264,9 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns the request for the leader of `group`, which the caller must then send.
     #[inline]
-    fn request(&self, group: GroupId) -> SqlResult<ForwardedRequest> {
+    fn request(&self, group: GroupId, rows: &dyn RowSink) -> SqlResult<ForwardedRequest> {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let request = forward::request(instance, group, call, statement.side_effects)?;
+        let request = forward::request(instance, group, call, statement.side_effects, rows)?;
         // Even a statement that fails can leave row locks on the leader.
         if let Some(transaction) = &call.context.transaction {
             transaction.record_request(group);
@@ -281,7 +282,7 @@ impl<'a> Dispatcher<'a> {
         rows: &dyn RowSink,
     ) -> SqlResult<(Inbox<'a>, PendingCall<'a>)> {
         let Dispatcher { instance, statement, .. } = *self;
-        let mut request = self.request(group)?;
+        let mut request = self.request(group, rows)?;
         // A lost message must leave time for a retry. The retry itself may take until the
         // deadline, in case the leader or the network is merely slow.
         let timeout =
@@ -299,13 +300,16 @@ impl<'a> Dispatcher<'a> {
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
+        let encoding;
         let mut response = if commits {
-            let request = RequestKind::Execute(self.request(group)?);
-            let deadline = self.attempts.deadline.at();
+            let request = self.request(group, rows)?;
+            encoding = RowEncoding::of(&request, call.prepared);
+            let (request, deadline) = (RequestKind::Execute(request), self.attempts.deadline.at());
             boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
                 .await
         } else {
             let (inbox, pending) = self.send(group, rows)?;
+            encoding = inbox.encoding;
             let pending = pin!(unless_interrupted(call.interrupt, pending));
             match inbox.receive_until(pending, call.interrupt, rows).await {
                 Ok(response) => response,
@@ -317,7 +321,7 @@ impl<'a> Dispatcher<'a> {
             }
         };
         if let Some(RpcOutcome::Response(response @ ResponseKind::Rows { .. })) = &mut response {
-            return self.receive_rows(group, response, rows).await;
+            return self.receive_rows(group, response, encoding, rows).await;
         }
         rows.restart();
         let Some(response) = response else {
@@ -346,6 +350,7 @@ impl<'a> Dispatcher<'a> {
         &self,
         group: GroupId,
         response: &mut ResponseKind,
+        encoding: RowEncoding,
         rows: &mut dyn RowSink,
     ) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
@@ -364,8 +369,8 @@ impl<'a> Dispatcher<'a> {
         };
         // A cancellation comes too late for a write that has committed.
         let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
-        let (result, columns) = (std::mem::take(result), column_count(call.prepared));
-        let delivered = applied.and(read_result(instance, result, columns, interrupt, rows).await);
+        let result = std::mem::take(result);
+        let delivered = applied.and(read_result(instance, result, encoding, interrupt, rows).await);
         if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure) {
             rows.restart();
             return Ok(Continue(RowsLost(group)));

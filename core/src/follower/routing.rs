@@ -29,7 +29,7 @@ use super::state::selection::nearest_replicas;
 use crate::env::Env;
 use crate::message::{RequestKind, ResponseKind};
 use crate::query::forward;
-use crate::query::forward::forwarded_rows::{Inbox, column_count};
+use crate::query::forward::forwarded_rows::Inbox;
 use crate::query::local::on_follower;
 use crate::query::local::on_follower::is_snapshot_query;
 use crate::query::route::Route;
@@ -426,7 +426,7 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::request(instance, group, call, statement.side_effects)?;
+        let mut request = forward::request(instance, group, call, statement.side_effects, rows)?;
         request.statement_mut().follower = Some(snapshot);
         let inbox = Inbox::new(instance, statement, &mut request, rows);
         let pending = call_follower(instance, follower, group, RequestKind::Execute(request));
@@ -438,8 +438,7 @@ impl<'a> FollowerRouter<'a> {
             Some(ResponseKind::Failed(error)) if error.is_other_release() => Ok(None),
             Some(ResponseKind::Failed(error)) => Err(error),
             Some(ResponseKind::Rows { tag, count, rows: found, details, .. }) => {
-                let columns = column_count(call.prepared);
-                match read_result(instance, found, columns, call.interrupt, rows).await {
+                match read_result(instance, found, inbox.encoding, call.interrupt, rows).await {
                     // The follower has failed while it streamed the rows.
                     Err(error) if error.state == SqlState::SerializationFailure => {
                         rows.restart();

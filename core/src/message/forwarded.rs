@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, SqlResult, TransactionProgress, UserId, Wire,
 };
+use basalt_exec::ColumnFormats;
 use basalt_session::SessionSequences;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use crate::txn::message::OneRoundOffer;
 pub(super) const STATEMENT: u8 = 1;
 pub(super) const ROUTINE: u8 = 50;
 pub(super) const BATCH: u8 = 163;
+
+/// The first format that has [`ForwardedStatement::formats`].
+pub(super) const FORMATS_SINCE: FormatVersion = FormatVersion(4);
 
 /// A list of statements of one session, for the leader of `group` or for one of its followers. Its
 /// copies share the list, so that the sender can keep one at little cost.
@@ -230,6 +234,8 @@ pub struct ForwardedStatement {
     pub follower: Option<QuerySnapshot>,
     /// The inbox to which a large query may send rows before its response.
     pub inbox: Option<StreamRef>,
+    /// The client's formats if the rows are to be its `DataRow` messages, or `None` for values.
+    pub formats: Option<ColumnFormats>,
 }
 
 impl ForwardedStatement {
@@ -248,6 +254,7 @@ impl ForwardedStatement {
         self.sequence_values.write(w);
         self.follower.write(w);
         self.inbox.write(w);
+        w.field_since(FORMATS_SINCE, &self.formats);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
@@ -265,12 +272,17 @@ impl ForwardedStatement {
             sequence_values: Wire::read(r)?,
             follower: Wire::read(r)?,
             inbox: Wire::read(r)?,
+            formats: r.field_since(FORMATS_SINCE)?,
         })
     }
 }
 
 /// The binary values of a statement's parameters in one buffer. As in a `Bind` message, each
 /// follows its length in four bytes, which is -1 for NULL.
+///
+/// The text that a client has bound would not do. The sender parses it in any case, to report the
+/// errors of `Bind` and to route the statement, and a second parse could give another value, as it
+/// would for `now`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parameters(Vec<u8>);
 

@@ -218,6 +218,13 @@ impl Body {
         }
     }
 
+    /// Returns whether this is a statement that asks for its rows in a client's formats.
+    fn names_formats(&self) -> bool {
+        let Body::Request(request) = self else { return false };
+        let first = request.kind.forwarded().and_then(|request| request.statements.first());
+        first.is_some_and(|statement| statement.formats.is_some())
+    }
+
     /// Writes the tag and the fields of a request or response.
     pub(crate) fn write_rpc(&self, w: &mut Writer) {
         match self {
@@ -305,6 +312,14 @@ impl Msg {
 
     fn write(&self, w: &mut Writer) {
         let (body, earlier) = self.items.split_last().expect("a message has a body");
+        // Find out first that a frame of requests needs the newer format, or all of them would be
+        // encoded twice.
+        if self.items.iter().any(Body::names_formats) {
+            w.require(forwarded::FORMATS_SINCE);
+            if w.will_restart() {
+                return;
+            }
+        }
         w.u64(self.cluster);
         match body {
             Body::Raft(messages) => {

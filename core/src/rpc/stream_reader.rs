@@ -15,7 +15,7 @@ use basalt_session::Interrupt;
 use bytes::Bytes;
 
 use super::client;
-use super::row_codec::decode_rows;
+use super::row_codec::RowEncoding;
 use crate::message::stream::{Shipment, StreamRef, StreamRequest};
 use crate::message::{RequestKind, ResponseKind};
 use crate::state::{InstanceHandle, State};
@@ -217,28 +217,28 @@ impl BlockSource for StreamReader {
     }
 }
 
-/// Sends the result `rows` of a forwarded statement, which has this number of `columns`, to `sink`.
+/// Sends the result `rows` of a forwarded statement, which have this `encoding`, to `sink`.
 ///
 /// # Errors
 /// `40001` if some rows are lost, or the error of `interrupt` or `sink`.
 pub async fn read_result(
     instance: &InstanceHandle,
     rows: Shipment,
-    columns: usize,
+    encoding: RowEncoding,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> SqlResult<()> {
     if rows.rest.is_none() {
-        return decode_rows(rows.first, columns, sink);
+        return encoding.read(rows.first, sink);
     }
-    wait::boxed(|| read_stream(instance, rows, columns, interrupt, sink)).await
+    wait::boxed(|| read_stream(instance, rows, encoding, interrupt, sink)).await
 }
 
 /// Like [`read_result`], for rows of which some must be fetched.
 async fn read_stream(
     instance: &InstanceHandle,
     rows: Shipment,
-    columns: usize,
+    encoding: RowEncoding,
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> SqlResult<()> {
@@ -248,7 +248,7 @@ async fn read_stream(
         poll_fn(|_| sink.poll_ready()).await?;
         let Some(block) = poll_fn(|_| blocks.poll_next()).await? else { return Ok(false) };
         next_turn(instance).await;
-        decode_rows(block, columns, sink).map(|()| true)
+        encoding.read(block, sink).map(|()| true)
     };
     loop {
         let has_more = unless_interrupted(interrupt, next()).await;

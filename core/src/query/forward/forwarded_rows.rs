@@ -24,7 +24,7 @@ use std::task::Poll;
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_exec::{Flow, RowSink, Spool};
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::Plan;
 use basalt_session::Interrupt;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef};
@@ -34,7 +34,7 @@ use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
 use crate::query::local::streaming::{self, has_final_definitions};
 use crate::query::statement::Statement;
 use crate::rpc::client;
-use crate::rpc::row_codec::ResultWriter;
+use crate::rpc::row_codec::{ResultWriter, RowEncoding};
 use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
@@ -47,18 +47,13 @@ use crate::wait::boxed;
 /// request.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
-/// Returns the number of values in each result row of `prepared`.
-#[inline]
-pub fn column_count(prepared: &Prepared) -> usize {
-    prepared.columns.as_ref().map_or(0, |columns| columns.len())
-}
-
 /// The receiver of the rows that a forwarded query releases before its response.
 pub struct Inbox<'a> {
     instance: &'a InstanceHandle,
     statement: Statement<'a>,
     /// The replica set whose leader executes the query, or `None` for a follower.
     leader_of: Option<GroupId>,
+    pub encoding: RowEncoding,
     streams: Rc<Streams>,
     /// The ID of the inbox, or `None` if all rows must wait for the response.
     id: Option<u64>,
@@ -84,7 +79,8 @@ impl<'a> Inbox<'a> {
                 Some(StreamRef { instance: state.env.instance_id(), id });
         }
         let leader_of = (!request.is_for_follower()).then_some(request.group);
-        Inbox { instance, statement, leader_of, streams, id }
+        let encoding = RowEncoding::of(request, statement.prepared);
+        Inbox { instance, statement, leader_of, encoding, streams, id }
     }
 
     /// Awaits the `response` to the request, and passes the rows that precede it to `sink`. The
@@ -129,7 +125,7 @@ impl<'a> Inbox<'a> {
     ) -> SqlResult<Flow> {
         let Inbox { instance, statement, leader_of, .. } = *self;
         let waits_for_reader = rows == Shipment::default();
-        read_result(instance, rows, column_count(statement.prepared), interrupt, sink).await?;
+        read_result(instance, rows, self.encoding, interrupt, sink).await?;
         poll_fn(|_| sink.poll_ready()).await?;
         let demand = poll_fn(|_| {
             if sink.flow() == Some(Flow::Open)

@@ -24,7 +24,7 @@ use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 
-use super::forwarded_rows::{Outbox, column_count};
+use super::forwarded_rows::Outbox;
 use super::guest_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
@@ -36,7 +36,7 @@ use crate::query::statement::Statement;
 use crate::query::statement::receipt_source::ReceiptSource;
 use crate::query::statement::side_effects::SideEffects;
 use crate::query::write_size;
-use crate::rpc::row_codec::ResultWriter;
+use crate::rpc::row_codec::{MessageEncoder, ResultWriter, RowEncoder, column_count};
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::txn::reads::read_age::position_report;
@@ -190,7 +190,16 @@ impl GuestStatement {
         let types = format3::result_types(&resolved.prepared, state.replicas.cluster_format());
         let spool = state.env.spool_space(&resolved.context.memory).spool();
         let buffer = std::mem::take(&mut state.query.resources.result_rows);
-        let rows = RefCell::new(ResultWriter::new(column_count(&resolved.prepared), spool, buffer));
+        let encoder = match forwarded.formats {
+            Some(formats) => RowEncoder::Messages(MessageEncoder {
+                prepared: resolved.prepared.clone(),
+                context: resolved.context.clone(),
+                formats,
+                row_bytes_max: state.env.config.limits.statement_memory,
+            }),
+            None => RowEncoder::Values { columns: column_count(&resolved.prepared) },
+        };
+        let rows = RefCell::new(ResultWriter::new(encoder, spool, buffer));
         let overrides = resolved.context.settings.borrow().overrides();
         let (follower, inbox) = (forwarded.follower, forwarded.inbox);
         GuestStatement { resolved, id, follower, inbox, side_effects, rows, types, overrides }

@@ -8,25 +8,47 @@ pub mod guest_statement;
 use std::collections::BTreeMap;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, limits};
+use basalt_exec::{ColumnFormats, RowSink};
+use basalt_expr::SessionUse;
 use basalt_session::Call;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 
 use self::guest_session::template_of;
 use super::planning::needs_routine_context;
 use super::statement::side_effects::SideEffects;
-use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters};
+use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, Parameters, format3};
 use crate::state::InstanceHandle;
 
-/// Returns the request that runs `call`, which has no user code, on a replica of `group`. Has the
-/// errors of [`describe`].
+/// Returns the request that runs `call`, which has no user code, on a replica of `group`, and asks
+/// for its rows in the encoding that suits `sink`. Has the errors of [`describe`].
 pub fn request(
     instance: &InstanceHandle,
     group: GroupId,
     call: &Call<'_>,
     effects: &SideEffects,
+    sink: &dyn RowSink,
 ) -> SqlResult<ForwardedRequest> {
-    let statement = describe(instance, group, call, effects)?;
+    let mut statement = describe(instance, group, call, effects)?;
+    statement.formats = message_formats(instance, call, sink);
     Ok(ForwardedRequest::new(group, statement, ExecutionMode::Single))
+}
+
+/// Returns the formats in which a guest session can write the messages that `sink` would write for
+/// the rows of `call`, or `None` if the rows must be values.
+#[inline]
+fn message_formats(
+    instance: &InstanceHandle,
+    Call { prepared, context, .. }: &Call<'_>,
+    sink: &dyn RowSink,
+) -> Option<ColumnFormats> {
+    let columns = prepared.columns.as_deref()?;
+    if prepared.access.effects.session_use == Some(SessionUse::Changes)
+        || format3::needs_values(instance.borrow().replicas.cluster_format())
+        || basalt_runtime::buggify!("statement: the rows for a client are sent as values")
+    {
+        return None;
+    }
+    sink.message_formats(columns, context.settings.borrow().text_style())
 }
 
 /// Describes `call` for a replica of `group`.
@@ -87,6 +109,7 @@ pub fn describe(
         sequence_values,
         follower: None,
         inbox: None,
+        formats: None,
     })
 }
 

@@ -377,6 +377,7 @@ fn every_body_round_trips() {
                 sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
                 follower: Some(QuerySnapshot::NewTransaction),
                 inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
+                formats: Some(basalt_exec::ColumnFormats(u64::MAX)),
             },
             ExecutionMode::Single,
         )),

@@ -5,11 +5,12 @@ use basalt_exec::{Budget, RowSink, SpoolSpace};
 use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
-use basalt_core::internals::rpc::row_codec::{ResultWriter, decode_rows};
+use basalt_core::internals::rpc::row_codec::{ResultWriter, RowEncoder, RowEncoding};
 
 fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> Bytes {
     let spool = SpoolSpace::in_memory(&Budget::unlimited()).spool();
-    let mut writer = ResultWriter::new(types.len(), spool, Vec::new());
+    let mut writer =
+        ResultWriter::new(RowEncoder::Values { columns: types.len() }, spool, Vec::new());
     rows.iter().for_each(|row| writer.row(row).unwrap());
     writer.take_small(&mut Vec::new()).unwrap()
 }
@@ -23,16 +24,16 @@ fn rows_round_trip() {
         vec![Datum::Int4(-1), Datum::Null],
     ];
     let (block, mut seen) = (written(&rows, &types), Vec::new());
-    decode_rows(block.clone(), 2, &mut seen).unwrap();
+    RowEncoding::Values { columns: 2 }.read(block.clone(), &mut seen).unwrap();
     assert_eq!(seen, rows);
-    let error = decode_rows(block, 1, &mut seen).unwrap_err();
+    let error = RowEncoding::Values { columns: 1 }.read(block, &mut seen).unwrap_err();
     assert_eq!(error.state, SqlState::InternalError, "column count mismatch");
 }
 
 #[test]
 fn result_without_columns_keeps_its_row_count() {
     let mut seen: Vec<Vec<Datum>> = Vec::new();
-    decode_rows(written(&[vec![], vec![]], &[]), 0, &mut seen).unwrap();
+    RowEncoding::Values { columns: 0 }.read(written(&[vec![], vec![]], &[]), &mut seen).unwrap();
     assert_eq!(seen.len(), 2);
 }
 
@@ -40,7 +41,13 @@ fn result_without_columns_keeps_its_row_count() {
 fn results_share_a_memory_limit_and_a_restart_releases_theirs() {
     let budget = Budget::for_instance(3 << 20);
     let row = [Datum::text("x".repeat(1 << 20))];
-    let writer = || ResultWriter::new(1, SpoolSpace::in_memory(&budget).spool(), Vec::new());
+    let writer = || {
+        ResultWriter::new(
+            RowEncoder::Values { columns: 1 },
+            SpoolSpace::in_memory(&budget).spool(),
+            Vec::new(),
+        )
+    };
     let (mut first, mut second) = (writer(), writer());
     first.row(&row).unwrap();
     second.row(&row).unwrap();
