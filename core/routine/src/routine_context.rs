@@ -306,7 +306,7 @@ impl RoutineContext<'_> {
         }
         let Outcome { result, barrier } = match self.engine.try_commit(&transaction) {
             FastPathResult::Done(outcome) => outcome,
-            FastPathResult::MustWait => {
+            FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
                 self.settle()?;
                 self.block_on(self.engine.commit(&transaction, self.interrupt))
             }
@@ -532,7 +532,7 @@ impl RoutineContext<'_> {
         };
         let Outcome { mut result, barrier } = match attempt {
             FastPathResult::Done(outcome) => outcome,
-            FastPathResult::MustWait => {
+            FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
                 rows.restart();
                 self.settle()?;
                 let call =

@@ -14,7 +14,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{
-    CatalogVersion, DatabaseId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+    CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    UserId,
 };
 use basalt_catalog::access::Required;
 use basalt_exec::{CommandTag, RowSink};
@@ -288,6 +289,18 @@ pub trait Engine: StatementEngine + Authenticator {
         async { Err(SqlError::unsupported("replication")) }
     }
 
+    /// Like [`StatementEngine::execute`], for a statement whose [row](FastPathResult::RemoteRow) is
+    /// on the leader of `group`.
+    fn read_remote_row<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        group: GroupId,
+        rows: &'a mut dyn RowSink,
+    ) -> impl Future<Output = Outcome> {
+        let _ = group;
+        self.execute(call, rows)
+    }
+
     /// Returns whether this instance is currently not the leader of its replica set.
     fn is_follower(&self) -> bool {
         false
@@ -471,6 +484,10 @@ pub enum FastPathResult {
     Done(Outcome),
     /// The statement must wait and has had no effect. Run it with [`StatementEngine::execute`].
     MustWait,
+    /// Like `MustWait`, for a read by key outside a transaction whose row is on the leader of this
+    /// replica set. [`Engine::read_remote_row`] can then take the place of `execute`. No row has
+    /// been written.
+    RemoteRow(GroupId),
 }
 
 /// The outcome of a statement.

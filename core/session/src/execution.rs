@@ -1,6 +1,7 @@
 //! Executes one statement, synchronously if possible and as a future otherwise.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_exec::RowSink;
 use basalt_pgwire::backend;
 use basalt_plan::{AnalyzeOptions, Plan, Prepared};
+use basalt_runtime::futures::boxed;
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
@@ -121,8 +123,14 @@ async fn run_into<E: Engine>(
     };
     let outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
-        FastPathResult::MustWait => {
-            rows.restart();
+        FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
+            let remote = match attempt {
+                FastPathResult::RemoteRow(group) => Some(group),
+                _ => {
+                    rows.restart();
+                    None
+                }
+            };
             // Replies to earlier statements do not have to wait for this one.
             client.submit_output();
             mark = client.out.bytes.len();
@@ -134,24 +142,20 @@ async fn run_into<E: Engine>(
             let outlet: &dyn Outlet = &ClientOutlet { shared: &shared, output_bytes };
             let outlet = (!always_spools && is_streamable(prepared)).then_some(outlet);
             let mut rows = StreamedRows::new(writer, outlet);
-            let running = async {
-                let Some(options @ AnalyzeOptions { summary: true, .. }) = &prepared.analyze else {
-                    return engine.execute(&call, &mut rows).await;
-                };
-                let (began, mut lines) = (engine.now(), ExplainLines::default());
-                let outcome = engine.execute(&call, &mut lines).await;
-                if outcome.result.is_err() {
-                    return outcome;
-                }
-                engine.timer(engine.now()).await;
-                basalt_plan::explain::add_execution_time(
-                    &mut lines.0,
-                    options,
-                    engine.now() - began,
-                );
-                lines.send(outcome, &mut rows.writer)
+            let mut outcome = {
+                // The future stays in place, because `wait` would copy it several times.
+                let running = pin!(async {
+                    match (remote, &prepared.analyze) {
+                        (Some(group), _) => engine.read_remote_row(&call, group, &mut rows).await,
+                        (_, Some(options @ AnalyzeOptions { summary: true, .. })) => {
+                            boxed(|| explain_with_time(engine, &call, options, &mut rows.writer))
+                                .await
+                        }
+                        _ => engine.execute(&call, &mut rows).await,
+                    }
+                });
+                wait(engine, &shared, &client.sessions, timeout, running).await
             };
-            let mut outcome = wait(engine, &shared, &client.sessions, timeout, running).await;
             shared.waits_for_capacity.set(false);
             if rows.finish(&mut outcome) {
                 // The preamble has left the buffer with the first rows.
@@ -166,6 +170,23 @@ async fn run_into<E: Engine>(
         client.out.truncate(mark);
     }
     conclude(client, engine, context, prepared, outcome, mark)
+}
+
+/// Runs an `EXPLAIN ANALYZE` that has these `options`, and adds its execution time to its lines.
+async fn explain_with_time<E: Engine>(
+    engine: &E,
+    call: &Call<'_>,
+    options: &AnalyzeOptions,
+    rows: &mut RowWriter<'_>,
+) -> Outcome {
+    let (began, mut lines) = (engine.now(), ExplainLines::default());
+    let outcome = engine.execute(call, &mut lines).await;
+    if outcome.result.is_err() {
+        return outcome;
+    }
+    engine.timer(engine.now()).await;
+    basalt_plan::explain::add_execution_time(&mut lines.0, options, engine.now() - began);
+    lines.send(outcome, rows)
 }
 
 /// Sends the rows of a statement that has run in a batch to `rows`.
@@ -334,7 +355,7 @@ pub(super) async fn commit<E: Engine>(
     let mut mark = client.out.bytes.len();
     let mut outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
-        FastPathResult::MustWait => {
+        FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
             client.submit_output();
             mark = client.out.bytes.len();
             let shared = client.shared.clone();

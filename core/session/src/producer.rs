@@ -211,7 +211,7 @@ async fn produce(
     let mut rows = StreamedRows::new(writer.with_overflow(&mut rest, usize::MAX), Some(&*channel));
     let mut outcome = match engine.try_execute(&call, &mut rows.writer) {
         FastPathResult::Done(outcome) => outcome,
-        FastPathResult::MustWait => {
+        FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
             rows.restart();
             channel.producer.drive(engine.execute(&call, &mut rows)).await
         }

@@ -206,7 +206,9 @@ impl<E: Engine> Session<E> {
         let mut rows = RowWriter::new(&mut buffer, columns, presentation, limit, &memory);
         let outcome = match self.engine.try_execute(&call, &mut rows) {
             FastPathResult::Done(outcome) => outcome,
-            FastPathResult::MustWait => self.engine.execute(&call, &mut rows).await,
+            FastPathResult::MustWait | FastPathResult::RemoteRow(_) => {
+                self.engine.execute(&call, &mut rows).await
+            }
         };
         outcome.result.map(|_| buffer)
     }

@@ -8,7 +8,8 @@
 //! [`dispatch`] selects one of the [paths](crate::query) of a statement, and [`steps`] takes it. If
 //! the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower). Pipelined statements are forwarded as a [`batch`]. A statement
-//! whose writes do not fit in memory runs as an [`oversized`] one.
+//! whose writes do not fit in memory runs as an [`oversized`] one. A read by key on another
+//! instance makes its first attempt in `remote_row`.
 //!
 //! `routines`, [`plugins`] and [`subscriptions`] implement the traits of the crates that run user
 //! code.
@@ -20,6 +21,7 @@ pub mod login;
 pub mod oversized;
 pub mod plugins;
 mod preparation;
+mod remote_row;
 pub mod route_feedback;
 mod routines;
 mod run_batch;
@@ -32,8 +34,8 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{
-    CatalogVersion, ConnId, DatabaseId, SqlError, SqlResult, SqlState, TableId, TransactionId,
-    UserId,
+    CatalogVersion, ConnId, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId,
+    TransactionId, UserId,
 };
 use basalt_catalog::access::Required;
 use basalt_exec::RowSink;
@@ -57,7 +59,7 @@ use basalt_types::user_type::DomainDef;
 use self::dispatch::Outcome::{PointDeclined, Routed};
 use self::dispatch::{Attempts, Placement, Step, next_step};
 use self::route_feedback::{record_local_statement, record_remote_statement};
-use self::steps::{ExecutionResult, as_notices, barrier_for, statement_of};
+use self::steps::{ExecutionResult, FirstAttempt, as_notices, barrier_for, statement_of};
 use crate::advisory::service;
 use crate::ddl;
 use crate::env::Env;
@@ -72,7 +74,7 @@ use crate::query::planning::{
     Specialization, must_wait_for_catalog, planning_error, prepare_long, refresh_catalog,
     specialize,
 };
-use crate::query::route::Route;
+use crate::query::route::{Route, known_route};
 use crate::query::statement::side_effects::SideEffects;
 use crate::query::statement::{Statement, choose_snapshot};
 use crate::query::{self, local};
@@ -522,6 +524,16 @@ impl Engine for InstanceEngine {
         )
     }
 
+    #[inline]
+    fn read_remote_row<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        group: GroupId,
+        rows: &'a mut dyn RowSink,
+    ) -> impl Future<Output = Outcome> {
+        remote_row::read(&self.instance, call, group, rows)
+    }
+
     fn is_follower(&self) -> bool {
         !self.instance.borrow().replicas.leads_own_group()
     }
@@ -634,15 +646,23 @@ fn outcome(
 }
 
 /// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is routed
-/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
+/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait. `route`
+/// is its route, if that has been determined.
 #[inline]
-fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
+fn is_ready(
+    state: &State,
+    call: &Call<'_>,
+    statement: &Statement<'_>,
+    route: Option<Route>,
+) -> bool {
+    let here = Route::One(state.replicas.own_group());
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
-    state.may_start_now(*statement)
+    route.is_none_or(|route| route == here)
+        && state.may_start_now(*statement)
         && !transaction.is_some_and(|own| {
             own.needs_validation_after(state.replicas.own_group()) && !reads_ring_only(prepared)
         })
-        && state.first_route(statement) == Route::One(state.replicas.own_group())
+        && (route.is_some() || state.first_route(statement) == here)
 }
 
 /// Executes a statement within the current turn, if it needs no other instance and no wait.
@@ -659,11 +679,17 @@ fn try_execute_on_leader(
         return FastPathResult::Done(state.explain(call, plan, rows));
     }
     let statement = statement_of(call, effects);
-    if !is_ready(state, call, &statement) {
-        return FastPathResult::MustWait;
+    let is_point = matches!(call.prepared.plan, Plan::Point(_));
+    let route = if is_point { known_route(&state.replicas, &statement) } else { None };
+    if !is_ready(state, call, &statement, route) {
+        return match route {
+            Some(Route::One(group)) if remote_row::applies(state, call, group) => {
+                FastPathResult::RemoteRow(group)
+            }
+            _ => FastPathResult::MustWait,
+        };
     }
-    let attempts =
-        Attempts { is_point: matches!(call.prepared.plan, Plan::Point(_)), ..Attempts::default() };
+    let attempts = Attempts { is_point, ..Attempts::default() };
     let mut step = next_step(&attempts, Routed(Placement::Ready));
     let local_result = loop {
         match step {
@@ -701,7 +727,7 @@ async fn execute_any_size(
     let plan = match plan {
         Some(plan) => plan,
         None => {
-            let outcome = execute(instance, call, rows).await;
+            let outcome = execute(instance, call, None, rows).await;
             if !outcome.result.as_ref().is_err_and(|error| oversized::is_due_after(call, error)) {
                 return outcome;
             }
@@ -727,8 +753,13 @@ async fn execute_any_size(
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
-/// instances.
-async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
+/// instances. Continues after the `first` attempt, if a fast path has made one.
+async fn execute(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    first: Option<&FirstAttempt>,
+    rows: &mut dyn RowSink,
+) -> Outcome {
     use preparation::Step;
     let mut step = Step::Begin;
     loop {
@@ -764,7 +795,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
             return failed(error);
         }
     }
-    let began = instance.borrow().env.now.mono;
+    let began = first.map_or_else(|| instance.borrow().env.now.mono, |first| first.began);
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
     let mut outcome = match &call.prepared.plan {
         Plan::Ddl(..) | Plan::Access(_) => {
@@ -774,7 +805,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
             result: boxed(|| ddl::command::alter_system(instance, call)).await,
             barrier: None,
         },
-        _ => match run_and_finish(instance, call, &effects, &remote_route, rows).await {
+        _ => match run_and_finish(instance, call, &effects, &remote_route, first, rows).await {
             ExecutionResult::Local(local_result, barrier) => {
                 let mut outcome =
                     outcome(&mut instance.borrow_mut().env, local_result, barrier, call, began);
@@ -812,10 +843,11 @@ async fn run_and_finish(
     call: &Call<'_>,
     effects: &SideEffects,
     remote_route: &Cell<Option<Route>>,
+    first: Option<&FirstAttempt>,
     rows: &mut dyn RowSink,
 ) -> ExecutionResult {
     call.context.transaction.iter().for_each(|transaction| transaction.begin_reads());
-    let ended = steps::run(instance, call, effects, remote_route, rows).await;
+    let ended = steps::run(instance, call, effects, remote_route, first, rows).await;
     let mut ended = ended.unwrap_or_else(|error| ExecutionResult::Remote(failed(error)));
     if let ExecutionResult::Local((Err(error), _), _)
     | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
+use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
 
@@ -17,6 +18,7 @@ use super::dispatch::Outcome::{
 use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
 use super::route_feedback::check_forwarding;
 use crate::ddl;
+use crate::deadline::LeaderDeadline;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
@@ -84,6 +86,14 @@ impl ExecutionResult {
 /// The result of a step: the statement's own, or the reason for another step.
 type Progress = SqlResult<ControlFlow<ExecutionResult, dispatch::Outcome>>;
 
+/// A request that a fast path has sent, and that has not ended its statement.
+pub(super) struct FirstAttempt {
+    pub began: Mono,
+    /// See [`Attempts::silent_until`].
+    pub silent_until: Mono,
+    pub outcome: dispatch::Outcome,
+}
+
 /// A statement on its way to a result.
 struct Dispatcher<'a> {
     instance: &'a InstanceHandle,
@@ -100,12 +110,14 @@ struct Dispatcher<'a> {
 
 /// Executes a statement locally, on a follower, on a remote leader, or as a distributed statement.
 /// Retries across leader changes and bucket migrations until the leader wait timeout expires. Sets
-/// `route` to the route of the last attempt, or to `None` if that was local.
+/// `route` to the route of the last attempt, or to `None` if that was local. Continues after the
+/// `first` attempt, if there is one.
 pub(super) async fn run(
     instance: &InstanceHandle,
     call: &Call<'_>,
     effects: &SideEffects,
     route: &Cell<Option<Route>>,
+    first: Option<&FirstAttempt>,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecutionResult> {
     let (statement, access) = (statement_of(call, effects), &call.prepared.access);
@@ -121,20 +133,27 @@ pub(super) async fn run(
     }
     let followers = FollowerRouter::new(instance, call, statement);
     let timeout = instance.borrow().env.config.times.leader_wait_timeout;
+    let now = instance.borrow().env.now.mono;
+    let began = first.map_or(now, |first| first.began);
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
         is_unforwardable: access.effects.has_lasting_effects
             || access.effects.reads_connection
             || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
-        now: instance.borrow().env.now.mono,
-        deadline: instance.borrow().env.leader_search(),
+        now: began,
+        deadline: LeaderDeadline::new(began, timeout),
         ..Attempts::default()
     };
     let reroutes = RetryPolicy::new(RetryScope::Route);
     let mut dispatcher =
         Dispatcher { instance, call, statement, route, followers, attempts, reroutes, timeout };
     let mut step = Step::Route;
+    if let Some(&FirstAttempt { silent_until, outcome, .. }) = first {
+        dispatcher.attempts.silent_until = silent_until;
+        dispatcher.attempts.record(outcome, now);
+        step = next_step(&dispatcher.attempts, outcome);
+    }
     loop {
         let progress = match step {
             Step::Route => Continue(Routed(dispatcher.choose_route()?)),
@@ -324,26 +343,7 @@ impl<'a> Dispatcher<'a> {
             return self.receive_rows(group, response, encoding, rows).await;
         }
         rows.restart();
-        let Some(response) = response else {
-            // The request was already sent, so a write may have been executed despite the
-            // interrupt.
-            return Err(call
-                .interrupt
-                .check()
-                .err()
-                .filter(|_| !commits)
-                .unwrap_or_else(outcome_unknown));
-        };
-        match response {
-            RpcOutcome::Response(ResponseKind::Failed(error)) => self.receive_error(group, error),
-            RpcOutcome::Response(ResponseKind::FailedWithSequences(error, sequences)) => {
-                *statement.side_effects.change_sequences(call.context) = sequences;
-                self.receive_error(group, error)
-            }
-            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => Ok(Continue(NotExecuted)),
-            RpcOutcome::Unknown => Ok(Continue(NoResponse(group))),
-            _ => Ok(Continue(NotLeader(group))),
-        }
+        outcome_without_rows(call, statement.side_effects, group, commits, response).map(Continue)
     }
 
     async fn receive_rows(
@@ -379,23 +379,6 @@ impl<'a> Dispatcher<'a> {
         Ok(Break(ExecutionResult::Remote(Outcome { result, barrier: None })))
     }
 
-    fn receive_error(&self, group: GroupId, error: SqlError) -> Progress {
-        if error.is_bucket_not_owned() || error.is_other_release() {
-            return Ok(Continue(NeedsCoordinator));
-        }
-        if error.state == SqlState::QueryCanceled {
-            self.call.interrupt.check()?;
-        }
-        // The statement planned successfully here, so the error depends on rows and counts as a
-        // read.
-        if let Some(transaction) = &self.call.context.transaction
-            && error.state.is_data_error()
-        {
-            transaction.record_response(group);
-        }
-        Err(error)
-    }
-
     async fn wait(&self, delay: Delay) -> Progress {
         match delay {
             Delay::Handover => wait::pause(self.instance).await,
@@ -411,6 +394,49 @@ impl<'a> Dispatcher<'a> {
         }
         Ok(Continue(Waited))
     }
+}
+
+/// Returns the reason for another step after a `response` of `group` that has no rows, or the
+/// statement's error. `None` stands for an interrupted wait. See [`Attempts::commits`].
+pub(super) fn outcome_without_rows(
+    call: &Call<'_>,
+    effects: &SideEffects,
+    group: GroupId,
+    commits: bool,
+    response: Option<RpcOutcome>,
+) -> SqlResult<dispatch::Outcome> {
+    let Some(response) = response else {
+        // The request was already sent, so a write may have been executed despite the interrupt.
+        return Err(call
+            .interrupt
+            .check()
+            .err()
+            .filter(|_| !commits)
+            .unwrap_or_else(outcome_unknown));
+    };
+    let error = match response {
+        RpcOutcome::Response(ResponseKind::Failed(error)) => error,
+        RpcOutcome::Response(ResponseKind::FailedWithSequences(error, sequences)) => {
+            *effects.change_sequences(call.context) = sequences;
+            error
+        }
+        RpcOutcome::Response(ResponseKind::LogPosition { .. }) => return Ok(NotExecuted),
+        RpcOutcome::Unknown => return Ok(NoResponse(group)),
+        _ => return Ok(NotLeader(group)),
+    };
+    if error.is_bucket_not_owned() || error.is_other_release() {
+        return Ok(NeedsCoordinator);
+    }
+    if error.state == SqlState::QueryCanceled {
+        call.interrupt.check()?;
+    }
+    // The statement planned successfully here, so the error depends on rows and counts as a read.
+    if let Some(transaction) = &call.context.transaction
+        && error.state.is_data_error()
+    {
+        transaction.record_response(group);
+    }
+    Err(error)
 }
 
 /// Returns the barrier for the reply to a local statement. Call it before any further wait, because

@@ -309,13 +309,19 @@ impl Parameters {
     /// Decodes the values, which have these `types`. Fails if one is not valid for its type.
     pub fn decode(&self, types: &[SqlType]) -> SqlResult<Vec<Datum>> {
         let mut values = Vec::with_capacity(types.len());
+        self.decode_into(types, &mut values)?;
+        Ok(values)
+    }
+
+    /// Like [`Parameters::decode`], but appends the values to `values`.
+    pub fn decode_into(&self, types: &[SqlType], values: &mut Vec<Datum>) -> SqlResult<()> {
         for (ty, value) in types.iter().zip(self.values()) {
             values.push(match value {
                 Some(bytes) => binary_format::decode(*ty, bytes)?,
                 None => Datum::Null,
             });
         }
-        Ok(values)
+        Ok(())
     }
 
     /// Returns the size of the values and their lengths, in bytes.

@@ -51,7 +51,7 @@ pub struct PredictedAccess {
 }
 
 /// Returns the route of a statement, or `None` if only a dry run can find its buckets.
-fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> {
+pub fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> {
     if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
         // Only this instance has the catalog that the statement was planned against.
         return Some(Route::Several);

@@ -26,7 +26,7 @@ use crate::query::planning::{needs_routine_context, prepare_long, specialize};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
-use crate::transport::statement_handles::{ResolvedTemplate, SentTemplates};
+use crate::transport::statement_handles::{ReceivedTemplates, ResolvedTemplate, SentTemplates};
 use crate::txn::commit::roll_back_in_slices;
 use crate::wait::{self, boxed};
 
@@ -207,18 +207,13 @@ async fn plan(
 }
 
 /// Returns the session and plan of an earlier execution of `forwarded`, if they are still valid.
-/// Roles, privileges and databases cannot change without a new version of the catalog.
 fn remembered(
     state: &mut State,
     forwarded: &ForwardedStatement,
     template: &StatementTemplate,
 ) -> Option<(Rc<SessionContext>, Arc<Prepared>)> {
     let State { env, replicas, rpc, memory, .. } = state;
-    // Planning also checks whether the statement may run during a restore.
-    let ring = &replicas.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
-    let resolved = rpc.received_templates.resolved(forwarded)?.as_mut()?;
-    let plan =
-        resolved.plan.upgrade().filter(|_| resolved.catalog_version == ring.catalog.version)?;
+    let (resolved, plan) = current_plan(replicas, &mut rpc.received_templates, forwarded)?;
     env.collector.metrics.plan_cache_hits += 1;
     // A follower's session remembers its read index, which another session must not use.
     let is_reusable = forwarded.follower.is_none() && keeps_session(&plan);
@@ -235,6 +230,22 @@ fn remembered(
     enter_execution(replicas, &memory.budgets, guest, forwarded).ok()?;
     resolved.guest = is_reusable.then(|| context.clone());
     Some((context, plan))
+}
+
+/// Returns the resolved template of `forwarded` and its plan, if they are still valid. Roles,
+/// privileges and databases cannot change without a new version of the catalog.
+#[inline]
+pub(super) fn current_plan<'t>(
+    replicas: &Replicas,
+    templates: &'t mut ReceivedTemplates,
+    forwarded: &ForwardedStatement,
+) -> Option<(&'t mut ResolvedTemplate, Arc<Prepared>)> {
+    // Planning also checks whether the statement may run during a restore.
+    let ring = &replicas.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
+    let resolved = templates.resolved(forwarded)?.as_mut()?;
+    let plan =
+        resolved.plan.upgrade().filter(|_| resolved.catalog_version == ring.catalog.version)?;
+    Some((resolved, plan))
 }
 
 /// Returns whether an execution of `prepared` changes no part of its session other than those that

@@ -25,6 +25,7 @@ use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 
 use super::forwarded_rows::Outbox;
+use super::guest_row;
 use super::guest_session::{ResolvedStatement, try_resolve};
 use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
@@ -43,7 +44,6 @@ use crate::txn::reads::read_age::position_report;
 use crate::wait::boxed;
 
 /// The state of a forwarded statement after an attempt to execute it.
-#[expect(clippy::large_enum_variant, reason = "most statements end in their first attempt")]
 pub enum Progress {
     Ended(ResponseKind),
     /// The response reflects a log entry that has not committed yet.
@@ -80,6 +80,11 @@ pub fn try_start(
         let state = &mut *instance.borrow_mut();
         if forwarded.follower.is_some() {
             return None;
+        }
+        if id.is_none()
+            && let Some(response) = guest_row::try_read(state, forwarded)
+        {
+            return Some(Progress::Ended(response));
         }
         if let Some(progress) = forwarded.transaction
             && (state.transactions.has_unfinished_rollback(progress.id)

@@ -2,6 +2,7 @@
 //! results back.
 
 pub mod forwarded_rows;
+pub mod guest_row;
 pub mod guest_session;
 pub mod guest_statement;
 

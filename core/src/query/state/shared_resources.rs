@@ -8,6 +8,7 @@ use basalt_exec::PointScratch;
 use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::Rng;
 use basalt_session::CommitBarrier;
+use basalt_types::Datum;
 
 /// The resources shared by all statements: the plan cache, a key buffer and the generator for
 /// `random()`.
@@ -17,6 +18,8 @@ pub struct StatementResources {
     pub key: Vec<u8>,
     /// An empty buffer for the encoded rows of a forwarded statement.
     pub result_rows: Vec<u8>,
+    /// An empty buffer for the parameters of a forwarded read by key.
+    pub params: Vec<Datum>,
     pub point: PointScratch,
     pub rng: Rc<RefCell<Rng>>,
     /// The most recently created commit barrier, with its log index and reason, cached so that
@@ -33,6 +36,7 @@ impl StatementResources {
         StatementResources {
             key: Vec::new(),
             result_rows: Vec::new(),
+            params: Vec::new(),
             plans: PlanCache::new(CacheLimits { text_bytes, ..limits }),
             point: PointScratch::default(),
             rng: Rc::new(RefCell::new(rng)),
