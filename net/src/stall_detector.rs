@@ -66,7 +66,7 @@ impl StallDetector {
     ) {
         self.all.observe(took);
         let explains = Duration::from_nanos(work.cost_ns()) >= took / ATTRIBUTION_DIVISOR;
-        let dominant = work.dominant().filter(|_| explains);
+        let dominant = if explains { work.dominant() } else { None };
         let stats = match dominant {
             Some((kind, _)) => &mut self.kinds[kind as usize],
             None => &mut self.other,

@@ -2,6 +2,7 @@
 //! work that it has deferred. Its reads and writes are stored with the rows.
 
 pub(crate) mod delegation;
+mod guest;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -273,35 +274,6 @@ impl Transaction {
             row_handles: RefCell::default(),
             unlocked_sequences: RefCell::default(),
         }
-    }
-
-    /// Reconstructs a transaction on replica set `group` from `progress`, the summary of its
-    /// statements and attempts that the client's instance sends with each request. The result has
-    /// `group` as its only known participant.
-    pub fn from_progress(group: GroupId, progress: TransactionProgress) -> Transaction {
-        let transaction = Transaction::begin(progress.id, progress.began);
-        transaction.completed_statements.set(progress.completed_statements);
-        transaction.attempt.set(progress.attempt);
-        transaction.void_attempts.set(progress.void_attempts);
-        transaction.has_other_participants.set(progress.has_other_participants);
-        transaction.is_read_committed.set(progress.is_read_committed);
-        transaction.keeps_snapshot.set(progress.keeps_snapshot);
-        transaction.snapshot.set(progress.snapshot);
-        if progress.has_global_snapshot {
-            transaction.take_global_snapshot();
-        }
-        transaction.first_read.set(progress.first_answered);
-        if let Some(holder) = progress.snapshot_holder {
-            transaction.share_snapshot(SharedSnapshot { holder, groups: [].into(), guard: None });
-        }
-        let last = (progress.last_statement > 0)
-            .then_some((progress.last_statement, progress.has_written));
-        let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
-        transaction
-            .participants
-            .borrow_mut()
-            .insert(group, ParticipantState { first_answered, statements, is_established: true });
-        transaction
     }
 
     pub fn id(&self) -> TransactionId {

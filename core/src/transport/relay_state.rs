@@ -97,8 +97,9 @@ impl Reachability {
     }
 
     fn peer(&mut self, id: InstanceId, since: Mono) -> &mut Peer {
-        let new = Peer { since, active_at: None, indirect_at: None, watching_at: None, last: None };
-        self.peers.entry(id).or_insert(new)
+        let new =
+            || Peer { since, active_at: None, indirect_at: None, watching_at: None, last: None };
+        self.peers.entry(id).or_insert_with(new)
     }
 
     /// Starts the period that begins at `now`: forgets the peers that are no longer of interest or

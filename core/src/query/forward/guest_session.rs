@@ -339,8 +339,14 @@ fn enter_execution(
         context.channels = Rc::new(Channels::remote(forwarded.channels.clone()));
     }
     context.statement_time = forwarded.statement_time;
-    let transaction = |progress| Transaction::from_progress(replicas.own_group(), progress);
-    context.transaction = forwarded.transaction.map(transaction).map(Rc::new);
+    let group = replicas.own_group();
+    match (forwarded.transaction, context.transaction.as_mut().and_then(Rc::get_mut)) {
+        (Some(progress), Some(idle)) => idle.replace_from_progress(group, progress),
+        (Some(progress), None) => {
+            context.transaction = Some(Rc::new(Transaction::from_progress(group, progress)));
+        }
+        (None, _) => context.transaction = None,
+    }
     Ok(())
 }
 

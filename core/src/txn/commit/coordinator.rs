@@ -408,11 +408,11 @@ pub async fn validate_reads(
     current: Option<GroupId>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    if transaction.has_consistent_reads() {
+        return Ok(());
+    }
     let mut parts = transaction.participants();
-    if parts.len() < 2
-        || transaction.has_consistent_reads()
-        || basalt_runtime::canary!(TornSnapshot)
-    {
+    if parts.len() < 2 || basalt_runtime::canary!(TornSnapshot) {
         return Ok(());
     }
     parts.retain(|(group, _)| Some(*group) != current);
