@@ -22,7 +22,7 @@ def under_callgrind(binary, directory, ignored=()):
     options += " --toggle-collect=_rjem_mallctl"
     options += " --toggle-collect=basalt_core::analyze::refresh::advance::*"
     options += "".join(f" --toggle-collect={pattern}" for pattern in ignored)
-    options += " --collect-atstart=yes"
+    options += " --collect-atstart=yes --dump-instr=yes --dump-line=no --compress-pos=no"
     # Several instances would otherwise move their threads to other cores.
     launcher = f"taskset -c {core} {sys.executable} {unpinned.__file__}"
     script.write_text(
@@ -43,8 +43,11 @@ def all_instructions(dump):
 
 
 def calls_of(dump, function):
-    """Returns the number of calls of `function` in a dump."""
+    """Returns the number of calls of `function` in a dump, except in ignored functions."""
     text = dump.read_text()
     # A dump names each function once, and then refers to it by number.
     number = re.search(rf"^c?fn=\((\d+)\) {function}$", text, re.M)[1]
-    return sum(map(int, re.findall(rf"^cfn=\({number}\).*\ncalls=(\d+)", text, re.M)))
+    # The counts of calls include the ignored ones, unlike that of the first instruction.
+    entry = re.search(rf"^cfn=\({number}\).*\ncalls=\d+ (0x\w+)", text, re.M)[1]
+    blocks = re.findall(rf"^fn=\({number}\).*?(?=^fn=|\Z)", text, re.M | re.S)
+    return sum(map(int, re.findall(rf"^{entry} (\d+)", "".join(blocks), re.M)))
