@@ -118,8 +118,9 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         transaction: Some(progress),
         ..ForwardedStatement::default()
     };
-    let statement =
-        RequestKind::Execute(ForwardedRequest::new(group, statement, ExecutionMode::Single));
+    let formats = Some(basalt_core::exec::ColumnFormats(5));
+    let [for_client, statement] = [ForwardedStatement { formats, ..statement.clone() }, statement]
+        .map(|one| RequestKind::Execute(ForwardedRequest::new(group, one, ExecutionMode::Single)));
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };
     let accepted = JoinReply::Accepted {
         uuid: Default::default(),
@@ -136,6 +137,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("join-accepted", Body::JoinReply(accepted)),
         ("join-elsewhere", Body::JoinReply(JoinReply::Redirect(Some("h:1".into())))),
         ("statement", request(statement)),
+        ("statement-for-client", request(for_client)),
         ("ring", request(RequestKind::Ring { entry: ring_entries()[1].1.encode() })),
         (
             "membership",
