@@ -5,7 +5,7 @@ use super::*;
 
 const A: ConnId = ConnId(1);
 
-fn message(tag: u8, body: &[&[u8]]) -> Vec<u8> {
+pub(super) fn message(tag: u8, body: &[&[u8]]) -> Vec<u8> {
     let body = body.concat();
     [&[tag], &(body.len() as u32 + 4).to_be_bytes()[..], &body].concat()
 }

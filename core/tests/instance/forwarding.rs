@@ -1,5 +1,8 @@
 //! Tests of instances that own no buckets and serve clients by forwarding their statements.
 
+use std::cell::Cell;
+
+use super::batches::message;
 use super::transactional_ddl::run_on_one_and_three;
 use super::*;
 
@@ -199,4 +202,145 @@ fn forwarded_statement_gets_a_task_only_if_it_waits() {
     assert!(tasks_for("select sum(v) from t", "SELECT 1") < STATEMENTS / 2);
     // An autocommit write waits for its log entry.
     assert!(tasks_for("update t set v = v + 1 where id = 1", "UPDATE 1") >= STATEMENTS);
+}
+
+thread_local! {
+    /// Whether the latest forwarded statement has asked for `DataRow` messages.
+    static HAS_FORMATS: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Makes node `at` record its statements for [`asked_for_messages`].
+pub(super) fn watch_row_encoding(world: &mut World, at: usize) {
+    world.nodes[at].drops_outgoing = |body| {
+        if let Body::Request(request) = body
+            && let Some(forwarded) = request.kind.forwarded()
+        {
+            HAS_FORMATS.set(Some(forwarded.statements[0].formats.is_some()));
+        }
+        false
+    };
+}
+
+/// Returns whether the latest statement has asked for `DataRow` messages, or `None` if none was
+/// forwarded since the last call.
+pub(super) fn asked_for_messages() -> Option<bool> {
+    HAS_FORMATS.take()
+}
+
+/// Returns the messages that run `sql` with these result `formats`. With a `limit` above zero, they
+/// fetch that number of rows twice.
+fn bound_query(sql: &str, formats: &[u16], limit: u32) -> Vec<u8> {
+    let codes = Vec::from_iter(formats.iter().flat_map(|code| code.to_be_bytes()));
+    let count = (formats.len() as u16).to_be_bytes();
+    let parse = message(b'P', &[b"\0", sql.as_bytes(), b"\0\0\0"]);
+    let bind = message(b'B', &[&[0; 6], &count, &codes]);
+    let execute = message(b'E', &[b"\0", &limit.to_be_bytes()]);
+    [parse, bind, execute.repeat(if limit > 0 { 2 } else { 1 }), message(b'S', &[])].concat()
+}
+
+/// Asserts that `request` gets the same bytes from the leader and through another instance, both
+/// when it is planned and when its handle is known.
+fn assert_same_reply(world: &mut World, request: &[u8], expected: &str) {
+    let [local, first, second] = [0, FORWARDER, FORWARDER].map(|at| {
+        world.exchange(at, CONN, request.to_vec());
+        world.nodes[at].output[&CONN].0.clone()
+    });
+    let [request, reply] =
+        [request, &second].map(|bytes| bytes[..bytes.len().min(400)].escape_ascii());
+    assert!(world.received(0, CONN, expected), "{request}: {:?}", world.response(0, CONN));
+    assert!(local == first && local == second, "{request}: {reply}");
+}
+
+/// Returns instances that have a table with values of which many settings change the text.
+fn with_styled_values() -> World {
+    let mut world = three_of_factor_one();
+    world.connect(FORWARDER, CONN);
+    let create = "create type mood as enum ('calm'); create table t (id int primary key, \
+        at timestamptz, f float8, b bytea, i interval, s text, m mood, n numeric[])";
+    let insert = "insert into t select g, '2024-03-01 12:00+00', 0.1::float8 + 0.2, '\\x01ff', \
+        '1 day 2 hours', case g when 2 then repeat('x', 99999) when 3 then '€' else 'käse' end, \
+        'calm', case when g < 9 then array[1.50, null] end from generate_series(1, 2000) g";
+    world.expect(0, CONN, &[(create, "CREATE TABLE"), (insert, "INSERT 0 2000")]);
+    watch_row_encoding(&mut world, FORWARDER);
+    world
+}
+
+fn set_on_both(world: &mut World, sql: &str) {
+    for at in [0, FORWARDER] {
+        world.exchange(at, CONN, super::transaction_budgets::simple_query(sql));
+        assert!(!world.received(at, CONN, "ERROR"), "{sql}: {:?}", world.response(at, CONN));
+    }
+}
+
+#[test]
+fn the_leader_writes_the_same_messages_as_for_a_client_of_its_own() {
+    let mut world = with_styled_values();
+    let statements = [
+        ("select * from t where id = 1", 0, "SELECT 1"),
+        ("select * from t where id = 2", 0, "SELECT 1"),
+        ("select * from t where id = 0", 0, "SELECT 0"),
+        ("select * from t where id = 1", 1, "calm"),
+        ("select * from t where id > 3 order by id", 0, "SELECT 1997"),
+        ("select * from t where id > 3 order by id", 2, "calm"),
+        ("update t set f = f where id = 9 returning *", 0, "UPDATE 1"),
+    ];
+    for setting in [
+        "reset all",
+        "set datestyle = German; set timezone = 'Asia/Tokyo'; set intervalstyle = iso_8601",
+        "set extra_float_digits = -3; set bytea_output = escape",
+        "begin; set local timezone = 'America/Lima'",
+        "rollback",
+    ] {
+        set_on_both(&mut world, setting);
+        for formats in [&[][..], &[1], &[1, 0, 0, 1, 1, 0, 1, 0]] {
+            // In transactions, the two sessions cannot both update the row.
+            let count = statements.len() - usize::from(setting.starts_with("begin"));
+            for &(sql, limit, expected) in &statements[..count] {
+                assert_same_reply(&mut world, &bound_query(sql, formats, limit), expected);
+                assert_eq!(asked_for_messages(), Some(true), "{setting}; {sql}");
+            }
+        }
+    }
+}
+
+#[test]
+fn rows_are_values_if_the_leader_could_not_write_the_same_messages() {
+    let mut world = with_styled_values();
+    let wide = format!("select {} from t where id = 1", ["id"; 66].join(", "));
+    let last_is_binary = Vec::from_iter((0..66).map(|column| u16::from(column == 65)));
+    let set_zone = "select set_config('timezone', 'Asia/Tokyo', false), at from t where id = 1";
+    for (setting, sql, formats, expected, has_messages) in [
+        ("reset all", &*wide, &[1][..], "SELECT 1", true),
+        ("reset all", &wide, &last_is_binary, "SELECT 1", false),
+        ("set client_encoding = latin1", "select s from t where id = 1", &[], "SELECT 1", false),
+        ("set client_encoding = latin1", "select s from t where id = 3", &[], "22P05", false),
+        ("reset all", set_zone, &[], "21:00:00+09", false),
+    ] {
+        set_on_both(&mut world, setting);
+        // Only the first execution of `set_config` reports a change.
+        for at in [0, FORWARDER] {
+            world.exchange(at, CONN, bound_query(sql, formats, 0));
+        }
+        assert_same_reply(&mut world, &bound_query(sql, formats, 0), expected);
+        assert_eq!(asked_for_messages(), Some(has_messages), "{setting}; {sql}");
+    }
+}
+
+#[test]
+fn a_forwarded_read_by_key_waits_for_a_table_lock_only_once() {
+    let mut world = with_styled_values();
+    let select = "select s from t where id = 1";
+    world.expect(FORWARDER, CONN, &[("set lock_timeout = 600", "SET"), (select, "SELECT 1")]);
+    world.expect(0, CONN, &[("begin; lock table t", "LOCK TABLE")]);
+    world.expect(FORWARDER, CONN, &[(select, "55P03")]);
+}
+
+#[test]
+fn a_forwarded_read_by_key_is_repeated_if_its_response_is_lost() {
+    let mut world = with_styled_values();
+    world.nodes[0].drops_outgoing = |body| matches!(body, Body::Response(_));
+    assert!(!world.returns(FORWARDER, CONN, "select s from t where id = 1", "SELECT 1"));
+    world.nodes[0].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(3));
+    assert!(world.received(FORWARDER, CONN, "SELECT 1"), "{:?}", world.response(FORWARDER, CONN));
 }

@@ -310,3 +310,28 @@ fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {
         assert_eq!(OMITS.take(), Some(is_finalized));
     }
 }
+
+#[test]
+fn a_leader_writes_a_clients_rows_only_after_the_upgrade_from_release_0_2() {
+    let mut world = World::new();
+    for _ in 0..2 {
+        world.add_with(|config| config.formats = FormatRange::PREVIOUS_RELEASE);
+        world.run(Duration::from_secs(1));
+    }
+    (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
+    world.connect(1, CONN);
+    let create = "create table t (id int primary key, v text default 'one'); \
+        insert into t select generate_series(1, 9)";
+    world.expect(1, CONN, &[(create, "INSERT 0 9")]);
+    super::forwarding::watch_row_encoding(&mut world, 1);
+    for is_finalized in [false, true] {
+        if is_finalized {
+            finalize(&mut world).unwrap();
+            world.run(Duration::from_secs(1));
+        }
+        for id in 1..=9 {
+            world.expect(1, CONN, &[(&format!("select v from t where id = {id}"), "one")]);
+        }
+        assert_eq!(super::forwarding::asked_for_messages(), Some(is_finalized));
+    }
+}
