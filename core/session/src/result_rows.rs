@@ -410,8 +410,8 @@ impl RowSink for RowWriter<'_> {
         self.presentation.formats.compact(columns.len())
     }
 
-    /// Appends the messages. Has the errors of [`RowWriter::row`], and fails with XX000 if a message
-    /// is not a whole `DataRow`.
+    /// Appends the messages. Has the errors of [`RowWriter::row`], and fails with XX000 if a
+    /// message is not a whole `DataRow`.
     fn messages(&mut self, mut messages: &[u8]) -> SqlResult<()> {
         while !messages.is_empty() {
             let (width, length) = measure_data_row(messages)
@@ -429,8 +429,8 @@ impl RowSink for RowWriter<'_> {
     }
 }
 
-/// Returns the number of values and the size in bytes of the `DataRow` message with which `messages`
-/// start, or `None` if they do not start with a whole one.
+/// Returns the number of values and the size in bytes of the `DataRow` message with which
+/// `messages` start, or `None` if they do not start with a whole one.
 fn measure_data_row(messages: &[u8]) -> Option<(usize, usize)> {
     let header = messages.first_chunk::<7>()?;
     let [b'D', length @ .., high, low] = *header else { return None };

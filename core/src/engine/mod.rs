@@ -531,7 +531,10 @@ impl Engine for InstanceEngine {
         group: GroupId,
         rows: &'a mut dyn RowSink,
     ) -> impl Future<Output = Outcome> {
-        remote_row::read(&self.instance, call, group, rows)
+        let resume = async move |first: FirstAttempt, rows: &mut dyn RowSink| {
+            execute(&self.instance, call, Some(&first), rows).await
+        };
+        remote_row::read(&self.instance, call, group, rows, resume)
     }
 
     fn is_follower(&self) -> bool {
@@ -646,8 +649,8 @@ fn outcome(
 }
 
 /// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is routed
-/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait. `route`
-/// is its route, if that has been determined.
+/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
+/// `route` is its route, if that has been determined.
 #[inline]
 fn is_ready(
     state: &State,

@@ -1,8 +1,8 @@
 //! The fast path for a read by key outside a transaction whose row is on another instance.
 //!
-//! Such a read has no effects, and [`try_execute`](basalt_session::StatementEngine::try_execute) has
-//! already prepared and routed it. Its first attempt is therefore only a request and a response.
-//! If that does not end the statement, the general path continues as if it had made the attempt.
+//! Such a read has no effects, and the attempt to execute it locally has already prepared and
+//! routed it. Its first remote attempt is therefore only a request and a response. If that does not
+//! end the statement, the general path continues as if it had made the attempt.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
@@ -25,7 +25,8 @@ use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{boxed, unless_interrupted};
 
-/// Returns whether the general path would begin `call`, which is routed to `group`, as [`read`] does.
+/// Returns whether the general path would begin `call`, which is routed to `group`, as [`read`]
+/// does.
 pub(super) fn applies(state: &State, call: &Call<'_>, group: GroupId) -> bool {
     let Call { prepared, context, .. } = *call;
     context.transaction.is_none()
@@ -37,12 +38,14 @@ pub(super) fn applies(state: &State, call: &Call<'_>, group: GroupId) -> bool {
         && !basalt_runtime::buggify!("statement: a remote read by key takes the general path")
 }
 
-/// Executes `call` on the leader of `group`, and sends its row to `rows`.
+/// Executes `call` on the leader of `group`, and sends its row to `rows`. Calls `resume` with the
+/// first attempt if that has not ended the statement.
 pub(super) async fn read(
     instance: &InstanceHandle,
     call: &Call<'_>,
     group: GroupId,
     rows: &mut dyn RowSink,
+    resume: impl AsyncFnOnce(FirstAttempt, &mut dyn RowSink) -> Outcome,
 ) -> Outcome {
     let (began, silent_until) = {
         let env = &instance.borrow().env;
@@ -65,10 +68,7 @@ pub(super) async fn read(
     };
     rows.restart();
     match next {
-        Ok(outcome) => {
-            let first = FirstAttempt { began, silent_until, outcome };
-            boxed(|| super::execute(instance, call, Some(&first), rows)).await
-        }
+        Ok(outcome) => boxed(|| resume(FirstAttempt { began, silent_until, outcome }, rows)).await,
         Err(error) => conclude(instance, call, group, began, Err(error)),
     }
 }

@@ -17,8 +17,8 @@ pub fn needs_templates(request: &ForwardedRequest, format: FormatVersion) -> boo
     format < WITHOUT_RELEASE_0_2 && matches!(request.mode, ExecutionMode::Batch(_))
 }
 
-/// Returns whether all results must be values in a cluster in `format`, because release 0.2 does not
-/// write a client's messages for another instance.
+/// Returns whether all results must be values in a cluster in `format`, because release 0.2 does
+/// not write a client's messages for another instance.
 #[inline]
 pub fn needs_values(format: FormatVersion) -> bool {
     format < WITHOUT_RELEASE_0_2

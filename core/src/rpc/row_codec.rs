@@ -10,7 +10,8 @@
 //! row     a `DataRow` message, or the varint number of values and then each value in the
 //!         self-describing encoding of `Datum`
 //! ```
-//! PostgreSQL's binary format would not do for values, because it rejects some that can be computed.
+//! PostgreSQL's binary format would not do for values, because it rejects some that can be
+//! computed.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -137,8 +138,8 @@ pub struct ResultWriter {
 }
 
 impl ResultWriter {
-    /// Creates a writer that adds rows to the empty `spool`. It encodes them in `buffer`, which must
-    /// be empty too.
+    /// Creates a writer that adds rows to the empty `spool`. It encodes them in `buffer`, which
+    /// must be empty too.
     #[inline]
     pub fn new(encoder: RowEncoder, spool: Spool, buffer: Vec<u8>) -> ResultWriter {
         ResultWriter { encoder, spool, block: buffer }

@@ -9,8 +9,8 @@ use super::{SettingOverrides, SettingValues, Settings};
 
 /// The result of [`Settings::changed`] for one state of the `SET` values.
 ///
-/// Those values are copied on write, and a weak pointer makes every write move them. Their addresses
-/// therefore identify their contents.
+/// Those values are copied on write, and a weak pointer makes every write move them. Their
+/// addresses therefore identify their contents.
 #[derive(Clone, Debug)]
 pub(super) struct KnownChanges {
     list: Arc<[(String, String)]>,
