@@ -138,10 +138,11 @@ impl Runner<'_, '_> {
         // A scan asks again after `Pending`, but only for the rows of a temporary file, which never
         // include the first.
         let is_stale = |rows: &PartRows| part.is_repeated && rows.is_scanned;
-        if at == 0 && result.borrow().as_ref().is_none_or(is_stale) {
-            if let Some(previous) = result.replace(Some(self.start_part(index, context)?)) {
-                previous.free(context.memory);
-            }
+        if at == 0
+            && result.borrow().as_ref().is_none_or(is_stale)
+            && let Some(previous) = result.replace(Some(self.start_part(index, context)?))
+        {
+            previous.free(context.memory);
         }
         result.borrow_mut().as_mut().expect("the part has started").batch_at(at, context)
     }

@@ -15,6 +15,9 @@ use super::modes::PendingChildren;
 use super::parents::DeferredFkCheck;
 use crate::{Memory, Spool};
 
+/// Some checks, and the position at which the next ones start.
+type Chunk = (Vec<DeferredFkCheck>, usize);
+
 /// The maximum number of checks in a run, and of those that are returned together.
 const CHUNK_CHECKS: usize = 256;
 
@@ -159,7 +162,7 @@ impl DeferredChecks {
         &mut self,
         start: usize,
         is_selected: &dyn Fn(&DeferredFkCheck) -> bool,
-    ) -> Poll<SqlResult<Option<(Vec<DeferredFkCheck>, usize)>>> {
+    ) -> Poll<SqlResult<Option<Chunk>>> {
         let Some(entry) = self.entries.get(start) else { return Poll::Ready(Ok(None)) };
         if let (Some(block), Some(spool)) = (entry.block, &mut self.spool) {
             let mut checks = Vec::new();
