@@ -495,6 +495,8 @@ fn function_scope(
         expression_number: None,
     });
     let mut scope = Scope::default();
+    // With its ordinality, the whole row of a scalar function is a record.
+    let is_scalar = is_scalar && !call.with_ordinality;
     let table = ScopeTable { name, is_scalar, ..ScopeTable::default() };
     scope.add(table, columns.collect())?;
     Ok(scope)
