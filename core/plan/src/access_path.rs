@@ -898,19 +898,16 @@ fn implied_parts(table: &TableDef, parts: Vec<Expr>, conditions: &[Expr]) -> Opt
     Some(enforced)
 }
 
-/// Returns `condition` with `a = true` written as `a`, and `a = ANY ('{1,2}')` as `a IN (1, 2)`. The
-/// [normal form](normalize) keeps both, because they can bound a key.
+/// Returns `condition` with `1 < a` written as `a > 1`, `a = true` as `a`, and `a = ANY ('{1,2}')` as
+/// `a IN (1, 2)`. The [normal form](normalize) keeps them, because they can bound a key.
 fn plain_spelling(condition: &Expr) -> Expr {
     /// The longest array that is compared element by element.
     const ELEMENTS_MAX: usize = 100;
     let respelled = |part: &Expr| match part {
         Expr::Compare { op: op @ (CompareOp::Eq | CompareOp::Ne), left, right } => {
-            let (operand, value) = match (left.as_constant(), right.as_constant()) {
-                (_, Some(Datum::Bool(value))) => (left.clone(), *value),
-                (Some(Datum::Bool(value)), _) => (right.clone(), *value),
-                _ => return None,
-            };
-            Some(if value == (*op == CompareOp::Eq) { *operand } else { Expr::Not(operand) })
+            let Datum::Bool(value) = right.as_constant()? else { return None };
+            let operand = left.clone();
+            Some(if *value == (*op == CompareOp::Eq) { *operand } else { Expr::Not(operand) })
         }
         Expr::AnyArray { left, op: OperatorAction::Compare(op), array, all }
             if *op == if *all { CompareOp::Ne } else { CompareOp::Eq } =>
@@ -929,6 +926,12 @@ fn plain_spelling(condition: &Expr) -> Expr {
     };
     let mut plain = condition.clone();
     plain.rewrite(&mut |part| {
+        if let Expr::Compare { op, left, right } = part
+            && left.as_constant().is_some()
+        {
+            std::mem::swap(left, right);
+            *op = op.commuted();
+        }
         if let Some(new) = respelled(part) {
             *part = new;
         }
@@ -988,6 +991,7 @@ fn implies_of_column(column: usize, op: CompareOp, value: &Expr, predicate: &Exp
             let is_same_side =
                 is_lower(op) && is_lower(*wanted) || is_upper(op) && is_upper(*wanted);
             (op == CompareOp::Eq || is_same_side) && wanted.holds(order)
+                || op == *wanted && order.is_eq()
         }),
         Expr::InList { input, list, negated } if op == CompareOp::Eq => {
             let orders: Option<Vec<_>> = list.iter().map(|other| order(input, other)).collect();
