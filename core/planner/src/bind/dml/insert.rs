@@ -343,7 +343,8 @@ impl Binder<'_> {
         scope.append(target.protect(target_scope(table, "excluded")?))?;
         let [mut set, mut filter] = [(); 2].map(|()| ExprBinder::new(&scope, "ON CONFLICT"));
         (set.allows_marks, filter.allows_marks) = (true, true);
-        let assignments = self.assignments(table, &update.assignments, &mut set)?;
+        let assignments =
+            self.assignments(table, target.is_view(), &update.assignments, &mut set)?;
         self.require_updates(target, &assignments);
         let condition = match &update.selection {
             Some(condition) => Some(self.condition(condition, &mut filter)?),

@@ -258,7 +258,7 @@ impl Binder<'_> {
                 MergeAction::Delete
             }
             ast::MergeAction::Update(assignments) => {
-                let assignments = self.assignments(table, assignments, at)?;
+                let assignments = self.assignments(table, false, assignments, at)?;
                 self.require_updates(&target, &assignments);
                 let assigned = assignments.iter().map(|(column, _)| *column).collect();
                 self.changes.push((table.clone(), DmlKind::Update(assigned)));

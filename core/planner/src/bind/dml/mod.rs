@@ -83,6 +83,7 @@ impl Binder<'_> {
     pub(super) fn assignments(
         &mut self,
         table: &TableRef,
+        is_through_view: bool,
         list: &[Assignment],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<(ColumnIndex, Expr)>> {
@@ -99,7 +100,8 @@ impl Binder<'_> {
                     return Err(SqlError::new(SqlState::SyntaxError, message));
                 }
                 let column = &table.columns[usize::from(index)];
-                if !matches!(value, AssignedValue::Unbound(ast::Expr::Default(_))) {
+                let is_default = matches!(value, AssignedValue::Unbound(ast::Expr::Default(_)));
+                if !is_default || is_through_view {
                     // A replica takes over the identity values of its source.
                     if column.identity.is_none() || !self.context.catalog.is_replica_session() {
                         check_updatable(column)?;
@@ -107,6 +109,10 @@ impl Binder<'_> {
                 }
                 if !is_partial {
                     let value = match value {
+                        // Unlike an insert, an update does not reach the default of the base table.
+                        _ if is_default && is_through_view => {
+                            self.default_in(&ColumnDef { default: None, ..column.clone() }, at)?
+                        }
                         AssignedValue::Unbound(value) => self.assigned_value(value, column, at)?,
                         AssignedValue::Bound(value) => self.assign(value, column)?,
                     };

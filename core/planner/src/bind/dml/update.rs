@@ -27,7 +27,7 @@ impl Binder<'_> {
     pub(in crate::bind) fn update(&mut self, update: &Update) -> SqlResult<BoundUpdate> {
         let target = self.dml_target(&update.table, "update")?;
         let (mut source, mut scope) = self.target_rows(&target, update.table.alias.as_ref())?;
-        let (table, visible) = (target.table.clone(), &target.visible);
+        let table = target.table.clone();
         self.require_change(&target, Privileges::UPDATE);
         if !update.from.is_empty() {
             let (right, right_scope) = self.table_list(&update.from)?;
@@ -39,7 +39,8 @@ impl Binder<'_> {
         }
         let mut at = ExprBinder::new(&scope, "UPDATE");
         at.allows_marks = true;
-        let mut assignments = self.assignments(visible, &update.assignments, &mut at)?;
+        let mut assignments =
+            self.assignments(&target.visible, target.is_view(), &update.assignments, &mut at)?;
         target.check_assignable(assignments.iter().map(|(column, _)| *column), "update")?;
         self.require_updates(&target, &assignments);
         source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
