@@ -117,15 +117,18 @@ impl Generator<'_> {
     }
 
     fn on_conflict(&mut self, table: &Table) -> Tree {
+        let other = self.rng.choose(&table.conflict_targets).filter(|_| self.rng.percent(75));
+        let target = format!(" on conflict {}", other.map_or("(id)", String::as_str));
         match self.rng.below(4) {
             0 => " on conflict do nothing".into(),
-            1 => " on conflict (id) do nothing".into(),
+            1 => tree![target, " do nothing"],
             _ => {
-                let sources = vec![table.source("x"), table.source("excluded")];
+                let sources =
+                    vec![table.source("x"), Source { has_key: false, ..table.source("excluded") }];
                 let (set, condition) = self.with_scope(sources, |generator| {
                     (generator.assignments(table, true), generator.condition())
                 });
-                tree![" on conflict (id) do update set ", set, condition]
+                tree![target, " do update set ", set, condition]
             }
         }
     }
@@ -205,13 +208,19 @@ impl Generator<'_> {
     fn merge(&mut self, table: &Table) -> Tree {
         let tables = self.tables;
         let other = self.rng.pick(tables);
-        let both = vec![table.source("x"), other.source("y")];
-        let (set, matched) = self.with_scope(both, |generator| {
+        let source = Source { has_key: false, ..other.source("y") };
+        let both = vec![table.source("x"), source.clone()];
+        let (set, matched, join) = self.with_scope(both, |generator| {
             // MERGE checks uniqueness after each row, so a new key may or may not be free yet.
             let changes_key = !generator.is_stateful;
-            (generator.assignments(table, changes_key), generator.value("bool", 1))
+            let join = match generator.rng.below(6) {
+                0 => tree![" and ", generator.value("bool", 1)],
+                1 => tree![" and ", generator.subquery_value("bool", 1)],
+                _ => Tree::empty(),
+            };
+            (generator.assignments(table, changes_key), generator.value("bool", 1), join.optional())
         });
-        let (missing, values) = self.with_scope(vec![other.source("y")], |generator| {
+        let (missing, values) = self.with_scope(vec![source], |generator| {
             let values = table.columns[1..]
                 .iter()
                 .map(|column| tree![", ", generator.value(column.ty, 1)])
@@ -223,8 +232,11 @@ impl Generator<'_> {
         let names: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
         let insert = format!(" then insert ({}) values (y.id", names.join(", "));
         let missing = tree![" when not matched and ", missing, insert, values, ")"].optional();
-        let start =
-            format!("merge into {} as x using {} as y on x.id = y.id", table.name, other.name);
-        tree![start, matched, tree![deleted].optional(), missing]
+        let using = match self.rng.percent(30) {
+            true => format!("(select * from {} as x where {})", other.name, self.key_condition()),
+            false => other.name.clone(),
+        };
+        let start = format!("merge into {} as x using {using} as y on x.id = y.id", table.name);
+        tree![start, join, matched, tree![deleted].optional(), missing]
     }
 }

@@ -7,6 +7,21 @@ use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
 
+/// The values that depend on the session, and are the same on every server.
+const SESSION_VALUES: [(Type, &str); 5] = [
+    ("text", "left(current_query(), 3)"),
+    ("text", "left(current_setting('timezone'), 3)"),
+    ("bool", "(current_user like '%role%')"),
+    ("bool", "(current_query() like '%select%')"),
+    ("int4", "cardinality(current_schemas(false))"),
+];
+/// The types that can order a `RANGE` frame, each with an offset.
+#[rustfmt::skip]
+const RANGE_OFFSETS: [(Type, &str); 10] = [
+    ("int2", "1"), ("int4", "2"), ("int8", "2"), ("numeric", "1.5"), ("float8", "1.5"), ("date", "'1 day'"),
+    ("time", "'12:30'"), ("timestamp", "'1 day'"), ("timestamptz", "'1 day'"), ("interval", "'1 day'"),
+];
+
 /// The grammars for each kind of expression.
 pub struct Grammars {
     /// Expressions that never fail. Queries use them because a plan may evaluate expressions in any
@@ -105,6 +120,8 @@ pub struct Generator<'a> {
     /// Whether the statement is part of a program, whose later statements read the values that it
     /// stores. No difference can be excused then, so equal values must also print identically.
     pub is_stateful: bool,
+    /// Whether the items of the outermost `FROM` clause are mostly not tables.
+    pub prefers_derived_items: bool,
     /// Whether expressions may call the routines that a program creates first.
     pub calls_routines: bool,
     /// The type of `$1`, if the statement has a parameter.
@@ -127,6 +144,7 @@ impl<'a> Generator<'a> {
             is_edge: false,
             is_outermost: false,
             is_stateful: false,
+            prefers_derived_items: false,
             calls_routines: false,
             parameter: None,
             scans: 0,
@@ -228,6 +246,12 @@ impl<'a> Generator<'a> {
         {
             return row.into();
         }
+        if self.is_stateful
+            && self.rng.percent(8)
+            && let Some(value) = self.implicit_value(ty)
+        {
+            return value.into();
+        }
         // Prefer columns of the innermost query, but sometimes generate a correlated reference.
         let nearest = self.scopes.len().saturating_sub(1);
         // An aggregate over only outer columns would belong to the outer query.
@@ -255,6 +279,27 @@ impl<'a> Generator<'a> {
             "int4" => Some(format!("length(to_jsonb({alias}.*)::text)")),
             _ => None,
         }
+    }
+
+    /// Generates a value of type `ty` that the session or any enclosing query defines apart from its
+    /// columns, or returns `None` if there is no such value.
+    fn implicit_value(&mut self, ty: Type) -> Option<String> {
+        let mut values: Vec<(Type, String)> =
+            SESSION_VALUES.iter().map(|(ty, text)| (*ty, (*text).to_owned())).collect();
+        // The text of a prepared statement depends on how it is executed.
+        values.retain(|(_, text)| self.parameter.is_none() || !text.contains("current_query"));
+        // An aggregate over only outer columns would belong to the outer query.
+        let is_aggregating = self.scopes.iter().any(|scope| scope.is_aggregating);
+        for scope in self.scopes.iter().filter(|_| !is_aggregating) {
+            let keys = scope.grouped.iter().flatten().filter(|key| !key.text.contains('('));
+            values.extend(keys.map(|key| ("int4", format!("grouping({})", key.text))));
+            let tables = scope.sources.iter().filter(|item| item.has_key && !scope.is_grouped());
+            for Source { alias, .. } in tables {
+                values.push(("text", format!("{alias}.tableoid::regclass::text")));
+                values.push(("bool", format!("({alias}.tableoid is not null)")));
+            }
+        }
+        self.rng.choose(values.into_iter().filter(|value| value.0 == ty)).map(|value| value.1)
     }
 
     /// Generates an aggregate call of type `ty`, or returns `None` if no aggregate has that type.
@@ -310,9 +355,20 @@ impl<'a> Generator<'a> {
         }
         self.allows_window = false;
         let rule = *self.rng.pick(&rules);
-        let (call, window) = (self.fill(rule, depth), self.window());
+        let call = self.fill(rule, depth);
+        let window =
+            if is_aggregate && self.rng.percent(30) { self.range() } else { self.window() };
         self.allows_window = true;
         tree![call, " over (", window, ")"]
+    }
+
+    /// Generates a window with a `RANGE` frame, which has all or none of the rows that tie.
+    fn range(&mut self) -> Tree {
+        let (ty, offset) = *self.rng.pick(&RANGE_OFFSETS);
+        let end =
+            if self.rng.percent(50) { format!("{offset} following") } else { "current row".into() };
+        let frame = format!(" range between {offset} preceding and {end}");
+        tree!["order by (", self.value(ty, 1), format!(")::{ty}"), self.direction(), frame]
     }
 
     fn window(&mut self) -> Tree {

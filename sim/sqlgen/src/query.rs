@@ -29,6 +29,20 @@ impl Generator<'_> {
         tree![query, order]
     }
 
+    /// Generates a query that returns the whole row of each item of a join.
+    pub fn whole_rows(&mut self) -> Tree {
+        self.scopes.push(Scope::default());
+        self.prefers_derived_items = true;
+        let from = tree![" from ", self.add_source(1, false), self.join(1, true).optional()];
+        let sources = self.scopes.pop().expect("the scope was pushed").sources;
+        let row = |Source { alias, .. }: &Source| match self.rng.percent(50) {
+            true => format!(", {alias}.*::text as c").into(),
+            false => format!(", to_json({alias}.*) as c").into(),
+        };
+        let rows = sources.iter().filter(|source| source.has_whole_row).map(row).collect();
+        tree!["select 1 as c", Tree::list("", rows), from]
+    }
+
     /// Generates an `ORDER BY` on all output columns, of which there are `columns`, starting at a
     /// random one. It may be followed by `LIMIT`, `OFFSET` or `FETCH`.
     fn order(&mut self, columns: usize) -> Tree {
@@ -248,7 +262,8 @@ impl Generator<'_> {
     }
 
     fn source(&mut self, depth: usize, is_lateral: bool) -> (Tree, Source) {
-        match self.rng.below(100) {
+        let is_varied = self.prefers_derived_items && self.scopes.len() == 1;
+        match self.rng.below(if is_varied { 55 } else { 100 }) {
             0..22 if depth > 0 => {
                 let alias = self.alias("q");
                 let column_types = self.types(3);
@@ -288,7 +303,11 @@ impl Generator<'_> {
             }
             _ => {
                 let table = self.rng.pick(self.tables);
-                let alias = self.alias("t");
+                let mut alias = self.alias("t");
+                if is_varied && self.scans == 0 && self.rng.percent(30) {
+                    // A name can then mean both the row and one of its columns.
+                    alias.clone_from(&self.rng.pick(&table.columns).name);
+                }
                 self.scans += 1;
                 (format!("{} as {alias}", table.name).into(), table.source(&alias))
             }

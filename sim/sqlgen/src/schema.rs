@@ -18,6 +18,8 @@ pub struct Table {
     /// Whether a statement may read a row as a whole, because no column's value depends on the
     /// order of rows.
     pub has_whole_row: bool,
+    /// The targets of `ON CONFLICT` that name a unique index other than the key.
+    pub conflict_targets: Vec<String>,
     /// The statements that create and fill the table.
     pub definition: Vec<String>,
 }
@@ -106,5 +108,5 @@ pub fn edge() -> Table {
     let mut definition =
         vec![format!("create table edge (id int4 primary key, {})", declared.join(", "))];
     definition.extend((0..EDGE_ROWS).map(row));
-    Table { name: "edge".into(), columns, has_key: true, has_whole_row: false, definition }
+    Table { name: "edge".into(), columns, has_key: true, definition, ..Table::default() }
 }

@@ -5,9 +5,9 @@
 //! try many more combinations.
 //!
 //! ```text
-//!   seed or fuzzer ──► Case ──► a simulated cluster, or a real one ──► transcript ──┐
-//!                       ▲ └───► PostgreSQL, or the reference ────────► transcript ──┴──► Mismatch
-//!                       └──────────────────────── shrink ◄─────────────────────────────────┘
+//!   seed or fuzzer ──► Case ──► a simulated cluster, or a real one ──► transcript
+//!                       ▲                                                  │
+//!                       └── shrink ◄── Mismatch ◄── replay on PostgreSQL, or on the reference
 //! ```
 //!
 //! The reference is one instance without plan cache, shortcuts and optional rewrites. It shares the
@@ -37,8 +37,6 @@ pub use summary::Summary;
 const LENGTH: usize = 100;
 /// The maximum number of runs of one program, each without the transactions that ended earlier ones.
 const RUNS_MAX: usize = 6;
-const INT4_ARRAY_OID: u32 = 1007;
-const FIRST_USER_OID: u32 = 16384;
 
 /// A program, and the cluster on which it runs.
 #[derive(Clone)]
@@ -53,6 +51,11 @@ impl Case {
     /// Generates the case of `seed`, without statements of the `omitted` kinds.
     pub fn new(seed: u64, omitted: &BTreeSet<Kind>) -> Case {
         Case { seed, ..Case::generate(SeededRng::new(seed, 0), omitted) }
+    }
+
+    /// Returns the command that repeats this case.
+    fn command(&self) -> String {
+        format!("basalt-sim sql --seeds {}..{}", self.seed, self.seed + 1)
     }
 
     fn generate(mut rng: SeededRng, omitted: &BTreeSet<Kind>) -> Case {
@@ -82,6 +85,8 @@ struct Exchange {
     /// The index of the request's transaction in the program.
     transaction: usize,
     request: Request,
+    /// Whether the client has opened a new session for the request.
+    is_first: bool,
     /// The reply, or else why the server has given none.
     reply: Result<Reply, String>,
     /// The ways in which the server has executed the request, from [`server::PATHS`].
@@ -135,29 +140,53 @@ impl Servers {
         }
     }
 
-    /// Runs `case` on both servers, and compares their replies up to the first difference after which
-    /// their contents may differ.
+    /// Runs `case` on the cluster and replays it on the oracle, up to the first difference after
+    /// which their contents may differ.
     pub fn compare(&self, case: &Case) -> Outcome {
         probe::begin_run(self.canaries.clone(), None);
-        let actual = record(case, || match self.instances.as_slice() {
+        let transcript = record(case, || match self.instances.as_slice() {
             [] => Ok(Box::new(Simulated::start(&case.deployment)?)),
             urls => Ok(Box::new(Remote::new(urls, false, case))),
         });
         probe::begin_reference();
-        let expected = record(case, || match &self.postgres {
-            None => Ok(Box::new(Simulated::start(&case.deployment.reference())?)),
-            Some(url) => Ok(Box::new(Remote::new(std::slice::from_ref(url), true, case))),
-        });
+        basalt_core::types::interned::reset();
+        let mut outcome = Outcome::default();
+        let judge = || {
+            let mut oracle: Box<dyn Server> = match &self.postgres {
+                None => Box::new(Simulated::start(&case.deployment.reference())?),
+                Some(url) => Box::new(Remote::new(std::slice::from_ref(url), true, case)),
+            };
+            oracle.set_up(&Namespace::numbered(case.seed))?;
+            self.judge(case, &mut *oracle, transcript, &mut outcome)
+        };
+        if let Err(problem) = catch_panic(case.command(), judge).and_then(|result| result) {
+            let symptom = summary::shape(&format!("{}: no reply: {problem}", self.oracle_name()));
+            let transaction = case.program.transactions.len();
+            outcome.mismatches.push(Mismatch { symptom, script: problem, transaction });
+        }
         probe::begin_run(Vec::new(), None);
-        self.judge(case, expected, actual)
+        outcome
     }
 
-    fn judge(&self, case: &Case, expected: Vec<Exchange>, actual: Vec<Exchange>) -> Outcome {
-        let (mut outcome, mut script) = (Outcome::default(), String::new());
-        let (oracle, deployment) = (self.oracle_name(), &case.deployment);
-        for (expected, actual) in expected.into_iter().zip(actual) {
+    /// Replays `transcript` on `oracle`, and adds the results to `outcome`. Fails if the oracle
+    /// does not reply.
+    fn judge(
+        &self,
+        case: &Case,
+        oracle: &mut dyn Server,
+        transcript: Vec<Exchange>,
+        outcome: &mut Outcome,
+    ) -> Result<(), String> {
+        let (name, deployment, mut script) = (self.oracle_name(), &case.deployment, String::new());
+        let namespace = Namespace::numbered(case.seed);
+        for actual in transcript {
             let (request, transaction) = (&actual.request, actual.transaction);
-            let Some(difference) = self.difference(request, &expected.reply, &actual.reply) else {
+            if actual.is_first {
+                oracle.connect()?;
+            }
+            let (expected, is_undone) =
+                oracle.as_client_of(request, &namespace, &mut |oracle| replay(oracle, &actual))?;
+            let Some(difference) = self.difference(request, &expected, &actual.reply) else {
                 if !is_audit(case, transaction) {
                     let error = actual.reply.iter().filter(|reply| reply.error.is_some());
                     let _ = writeln!(script, "{request}");
@@ -166,42 +195,40 @@ impl Servers {
                 outcome.agreed.push(actual);
                 continue;
             };
-            let describe = |reply: &Result<Reply, String>| match reply {
+            let describe = |reply: Result<&Reply, &String>| match reply {
                 Ok(Reply { error: Some(error), .. }) => {
                     format!("{} {}", error.sqlstate, error.message)
                 }
                 Ok(_) => format!("success ({})", difference.aspect),
                 Err(problem) => format!("no reply: {problem}"),
             };
-            let results = [describe(&expected.reply), describe(&actual.reply)];
+            let results = [describe(Ok(&expected)), describe(actual.reply.as_ref())];
             let role = if is_under_role(&script) { "" } else { "as superuser" };
-            let source = format!("{role}\n{}\n{}", request.text, definition_of(request, &script));
+            let source = format!("{role}\n{request}\n{}", definition_of(request, &script));
+            let has_diverged = !is_undone && !is_harmless(&expected, &actual);
             if let Some(reason) = accepted::reason(&results, &source) {
                 outcome.accepted.push(reason);
-                if is_harmless(&expected, &actual) {
-                    continue;
-                }
-                break;
+            } else {
+                let Difference { expected, actual, .. } = &difference;
+                let script = format!(
+                    "-- {deployment}\n{script}{request}\n-- {name}: {expected}\n-- Basalt: {actual}\n"
+                );
+                let [first, second] = &results;
+                let symptom = summary::shape(&match request.purpose {
+                    Purpose::Statement(kind) if first == second => {
+                        format!("{first} of {}", kind.name())
+                    }
+                    _ if first == second => format!("{first} of {:.40}", request.text),
+                    _ => format!("{name}: {first}; Basalt: {second}"),
+                });
+                outcome.mismatches.push(Mismatch { symptom, script, transaction });
+                outcome.diverged_at = has_diverged.then_some(transaction);
             }
-            let has_diverged = !is_harmless(&expected, &actual);
-            let Difference { expected, actual, .. } = &difference;
-            let script = format!(
-                "-- {deployment}\n{script}{request}\n-- {oracle}: {expected}\n-- Basalt: {actual}\n"
-            );
-            let [first, second] = &results;
-            let symptom = summary::shape(&match request.purpose {
-                Purpose::Statement(kind) if first == second => {
-                    format!("{first} of {}", kind.name())
-                }
-                _ => format!("{oracle}: {first}; Basalt: {second}"),
-            });
-            outcome.mismatches.push(Mismatch { symptom, script, transaction });
             if has_diverged {
-                outcome.diverged_at = Some(transaction);
                 break;
             }
         }
-        outcome
+        Ok(())
     }
 
     fn oracle_name(&self) -> &'static str {
@@ -211,7 +238,7 @@ impl Servers {
     fn difference(
         &self,
         request: &Request,
-        expected: &Result<Reply, String>,
+        expected: &Reply,
         actual: &Result<Reply, String>,
     ) -> Option<Difference> {
         // The reference would agree with an internal error, or with the refusal of a valid statement.
@@ -223,17 +250,16 @@ impl Servers {
                         && error.message.ends_with(" is not supported")
             })
         };
-        match (expected, actual) {
-            (Ok(expected), Ok(actual)) if !is_suspect(actual) => {
+        match actual {
+            Ok(actual) if !is_suspect(actual) => {
                 // Nothing interrupts this client, so its sequences have no gaps.
                 let is_sequence = request.comparison == Comparison::SequenceValue;
                 let rule = if is_sequence { Comparison::Unordered } else { request.comparison };
                 expected.difference(actual, rule)
             }
             _ => {
-                let [expected, actual] = [expected, actual]
-                    .map(|reply| reply.as_ref().map_or_else(String::clone, Reply::to_string));
-                Some(Difference { aspect: "outcome", expected, actual })
+                let actual = actual.as_ref().map_or_else(String::clone, Reply::to_string);
+                Some(Difference { aspect: "outcome", expected: expected.to_string(), actual })
             }
         }
     }
@@ -241,6 +267,9 @@ impl Servers {
     /// Returns the mismatch of the smallest variant of `case` that has the symptom of `mismatch`,
     /// among at most `runs` variants.
     pub fn shrink(&self, case: &Case, mut mismatch: Mismatch, mut runs: usize) -> Mismatch {
+        if runs == 0 {
+            return mismatch;
+        }
         let mut best = case.clone();
         best.program.transactions.truncate(mismatch.transaction + 1);
         let mut fails = |candidate: &Case| {
@@ -286,11 +315,33 @@ fn is_under_role(script: &str) -> bool {
 }
 
 /// Returns whether both servers still have the same contents, although their replies differ.
-fn is_harmless(expected: &Exchange, actual: &Exchange) -> bool {
-    let (Ok(first), Ok(second)) = (&expected.reply, &actual.reply) else { return false };
-    let is_query =
-        matches!(actual.request.purpose, Purpose::Statement(kind) if kind.group() == Group::Query);
-    first.status == second.status && (is_query || first.error.is_some() && second.error.is_some())
+fn is_harmless(expected: &Reply, exchange: &Exchange) -> bool {
+    let Ok(actual) = &exchange.reply else { return false };
+    let is_query = matches!(exchange.request.purpose, Purpose::Statement(kind) if kind.group() == Group::Query);
+    expected.status == actual.status
+        && (is_query || expected.error.is_some() && actual.error.is_some())
+}
+
+/// Runs the request of `exchange` on `oracle`. If the statement has failed on the cluster, it is
+/// undone on the oracle, so that the comparison can continue. Returns the reply, and whether it was.
+fn replay(oracle: &mut dyn Server, exchange: &Exchange) -> Result<(Reply, bool), String> {
+    let is_statement =
+        matches!(exchange.request.purpose, Purpose::Statement(_) | Purpose::MultiStatement);
+    let failure =
+        exchange.reply.as_ref().ok().filter(|reply| reply.error.is_some() && is_statement);
+    let Some(Reply { status, .. }) = failure else {
+        return Ok((oracle.run(&exchange.request)?.0, false));
+    };
+    let command = |text| Namespace::numbered(0).request(text);
+    if *status == b'I' {
+        oracle.require(&command("begin"))?;
+    }
+    let (mut reply, _) = oracle.run(&exchange.request)?;
+    if *status == b'I' && reply.error.is_none() {
+        reply.error = oracle.run(&command("set constraints all immediate"))?.0.error;
+    }
+    oracle.run(&command(if *status == b'I' { "rollback" } else { "select 1 / 0" }))?;
+    Ok((Reply { status: *status, ..reply }, true))
 }
 
 /// Runs the program of `case` and a final audit on the server that `start` returns. If the server
@@ -298,18 +349,11 @@ fn is_harmless(expected: &Exchange, actual: &Exchange) -> bool {
 fn record(case: &Case, start: impl FnOnce() -> Result<Box<dyn Server>, String>) -> Vec<Exchange> {
     basalt_core::types::interned::reset();
     let namespace = Namespace::numbered(case.seed);
-    let mut recorder =
-        Recorder { pending: namespace.session_setup(), namespace, at: 0, exchanges: Vec::new() };
-    let repeat = format!("basalt-sim sql --seeds {}..{}", case.seed, case.seed + 1);
-    let result = catch_panic(repeat, || recorder.run(&mut *start()?, &case.program));
+    let mut recorder = Recorder { namespace, at: 0, exchanges: Vec::new() };
+    recorder.begin_exchange(recorder.namespace.session_setup(), false);
+    let result = catch_panic(case.command(), || recorder.run(&mut *start()?, &case.program));
     if let Err(problem) = result.and_then(|result| result) {
-        let (transaction, request) = (recorder.at, recorder.pending);
-        recorder.exchanges.push(Exchange {
-            transaction,
-            request,
-            reply: Err(problem),
-            paths: vec![],
-        });
+        recorder.exchanges.last_mut().expect("an exchange has begun").reply = Err(problem);
     }
     recorder.exchanges
 }
@@ -319,33 +363,31 @@ struct Recorder {
     namespace: Namespace,
     /// The index of the current transaction.
     at: usize,
-    /// The latest request.
-    pending: Request,
     exchanges: Vec<Exchange>,
 }
 
 impl Recorder {
     fn run(&mut self, server: &mut dyn Server, program: &Program) -> Result<(), String> {
-        server.connect()?;
-        for request in self.namespace.database_setup() {
-            server.require(&request)?;
-        }
-        self.send(server, self.namespace.session_setup())?;
+        server.set_up(&self.namespace)?;
+        self.finish_exchange(server)?;
         let ending = [Transaction::Reconnect, Transaction::Audit];
         for (at, transaction) in program.transactions.iter().chain(&ending).enumerate() {
             self.at = at;
             let (mut requests, mut status) =
                 (Requests::new(transaction, &self.namespace, None), b'I');
             while let Some(request) = requests.next(status) {
-                status = self.send(server, request)?.status;
+                let is_own = !request.is_from_second_client();
+                let reply = self.send(server, request)?;
+                status = if is_own { reply.status } else { status };
             }
             if *transaction == Transaction::Audit {
                 self.audit(server)?;
             } else if transaction.ends_session() {
-                server.connect()?;
                 // The comment tells the reader of a script that a new session begins.
-                let setup = self.namespace.session_setup().text;
-                self.send(server, self.namespace.request(&format!("/* new session */ {setup}")))?;
+                let setup = format!("/* new session */ {}", self.namespace.session_setup().text);
+                self.begin_exchange(self.namespace.request(&setup), true);
+                server.connect()?;
+                self.finish_exchange(server)?;
             }
         }
         Ok(())
@@ -359,14 +401,22 @@ impl Recorder {
     }
 
     fn send(&mut self, server: &mut dyn Server, request: Request) -> Result<Reply, String> {
-        self.pending = request.clone();
-        let (mut reply, paths) = server.run(&request)?;
-        // Basalt describes an array of a domain as an array of its base type.
-        for (_, oid) in reply.results.iter_mut().flat_map(|result| &mut result.columns) {
-            *oid = if *oid == INT4_ARRAY_OID { FIRST_USER_OID } else { *oid };
-        }
-        let exchange = Exchange { transaction: self.at, request, reply: Ok(reply.clone()), paths };
-        self.exchanges.push(exchange);
+        self.begin_exchange(request, false);
+        self.finish_exchange(server)
+    }
+
+    fn begin_exchange(&mut self, request: Request, is_first: bool) {
+        let (transaction, reply, paths) = (self.at, Err(String::new()), Vec::new());
+        self.exchanges.push(Exchange { transaction, request, is_first, reply, paths });
+    }
+
+    /// Sends the request of the last exchange, and records its reply.
+    fn finish_exchange(&mut self, server: &mut dyn Server) -> Result<Reply, String> {
+        let exchange = self.exchanges.last_mut().expect("an exchange has begun");
+        let request = &exchange.request;
+        let (reply, paths) =
+            server.as_client_of(request, &self.namespace, &mut |server| server.run(request))?;
+        (exchange.reply, exchange.paths) = (Ok(reply.clone()), paths);
         Ok(reply)
     }
 }

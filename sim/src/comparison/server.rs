@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use basalt_core::ColdLimits;
 use basalt_core::runtime::probe;
-use basalt_sqlgen::program::{Namespace, Reply, Request};
+use basalt_sqlgen::program::{Namespace, Purpose, Reply, Request};
 use basalt_sqlgen::rng::SeededRng;
 
 use super::Case;
@@ -31,10 +31,30 @@ const CLEANUP: &str = "\
     where starts_with(nspname, 'app_') or nspname = 'harness_app_' union all \
     select 'drop role ' || rolname, 2 from pg_roles where starts_with(rolname, 'app_') order by 2";
 
-/// A database with one session. The methods fail if the server does not reply.
+/// The settings of the second client. It pauses because other replica sets release the locks of a
+/// transaction shortly after its end, and it gives up a wait because the first client is idle.
+const SECOND_CLIENT: &str = "set search_path = app_main; set lock_timeout = 100; \
+    set default_transaction_isolation = 'read committed'; select pg_sleep(0.02)";
+
+/// A database whose newest session serves the requests. The methods fail if it does not reply.
 pub trait Server {
-    /// Replaces the session with a new one, possibly on another instance.
-    fn connect(&mut self) -> Result<(), String>;
+    /// Opens another session, possibly on another instance.
+    fn open(&mut self) -> Result<(), String>;
+
+    /// Closes the newest session, if there is one.
+    fn close(&mut self);
+
+    /// Replaces the newest session.
+    fn connect(&mut self) -> Result<(), String> {
+        self.close();
+        self.open()
+    }
+
+    /// Connects, and prepares the database for the program in `namespace`.
+    fn set_up(&mut self, namespace: &Namespace) -> Result<(), String> {
+        self.connect()?;
+        namespace.database_setup().iter().try_for_each(|request| self.require(request).map(drop))
+    }
 
     /// Returns the reply to `request`, and the [`PATHS`] that it is known to have taken.
     fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String>;
@@ -43,6 +63,26 @@ pub trait Server {
     fn require(&mut self, request: &Request) -> Result<Reply, String> {
         let (reply, _) = self.run(request)?;
         if reply.error.is_none() { Ok(reply) } else { Err(format!("{request} fails: {reply}")) }
+    }
+}
+
+impl dyn Server + '_ {
+    /// Calls `work` while the session of the client that sends `request` is the newest.
+    pub fn as_client_of<T>(
+        &mut self,
+        request: &Request,
+        namespace: &Namespace,
+        work: &mut dyn FnMut(&mut dyn Server) -> Result<T, String>,
+    ) -> Result<T, String> {
+        if !request.is_from_second_client() {
+            return work(self);
+        }
+        self.open()?;
+        let setup = namespace.request(SECOND_CLIENT);
+        self.require(&Request { purpose: Purpose::MultiStatement, ..setup })?;
+        let result = work(self);
+        self.close();
+        result
     }
 }
 
@@ -146,8 +186,12 @@ impl Simulated {
 }
 
 impl Server for Simulated {
-    fn connect(&mut self) -> Result<(), String> {
-        self.cluster.connect(self.rng.below(self.deployment.instances.into()) as u16)
+    fn open(&mut self) -> Result<(), String> {
+        self.cluster.add_connection(self.rng.below(self.deployment.instances.into()) as u16)
+    }
+
+    fn close(&mut self) {
+        self.cluster.disconnect();
     }
 
     fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String> {
@@ -172,18 +216,27 @@ pub struct Remote {
     is_postgres: bool,
     namespace: Namespace,
     rng: SeededRng,
-    session: Option<Postgres>,
+    sessions: Vec<Postgres>,
+    /// Whether the objects of an earlier run have been removed.
+    is_clean: bool,
 }
 
 impl Remote {
     pub fn new(urls: &[String], is_postgres: bool, case: &Case) -> Remote {
         let (namespace, rng) = (Namespace::numbered(case.seed), SeededRng::new(case.seed, 1));
-        Remote { urls: urls.to_vec(), is_postgres, namespace, rng, session: None }
+        Remote {
+            urls: urls.to_vec(),
+            is_postgres,
+            namespace,
+            rng,
+            sessions: Vec::new(),
+            is_clean: false,
+        }
     }
 
     fn clean_up(&mut self) -> Result<(), String> {
         let objects = self.require(&self.namespace.request(CLEANUP))?;
-        let session = self.session.as_mut().expect("the server has replied");
+        let session = self.sessions.last_mut().expect("the server has replied");
         for row in objects.results.iter().flat_map(|result| &result.rows) {
             session.query(row[0].as_deref().unwrap_or_default())?;
         }
@@ -192,15 +245,18 @@ impl Remote {
 }
 
 impl Server for Remote {
-    fn connect(&mut self) -> Result<(), String> {
-        let is_first = self.session.take().is_none();
-        self.session = Some(Postgres::open(self.rng.pick::<String>(&self.urls))?);
-        if is_first { self.clean_up() } else { Ok(()) }
+    fn open(&mut self) -> Result<(), String> {
+        self.sessions.push(Postgres::open(self.rng.pick::<String>(&self.urls))?);
+        if std::mem::replace(&mut self.is_clean, true) { Ok(()) } else { self.clean_up() }
+    }
+
+    fn close(&mut self) {
+        self.sessions.pop();
     }
 
     fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String> {
         let request = if self.is_postgres { request.for_postgres() } else { request.clone() };
-        let session = self.session.as_mut().ok_or("there is no session")?;
+        let session = self.sessions.last_mut().ok_or("there is no session")?;
         Ok((session.run(&request)?, Vec::new()))
     }
 }
@@ -208,7 +264,7 @@ impl Server for Remote {
 impl Drop for Remote {
     fn drop(&mut self) {
         // The first connection cleans up. If it fails, the next run of this seed tries again.
-        self.session = None;
-        let _ = self.connect();
+        (self.sessions, self.is_clean) = (Vec::new(), false);
+        let _ = self.open();
     }
 }

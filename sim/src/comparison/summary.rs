@@ -81,16 +81,12 @@ impl Summary {
     }
 }
 
-/// Returns all triples, apart from those whose statement PostgreSQL rejects.
 fn possible_triples() -> Vec<Triple> {
     let mut triples = Vec::new();
     for form in Kind::ALL.iter().copied().filter(|kind| kind.is_repeatable()) {
         for property in Kind::PROPERTIES.iter().copied() {
-            // A unique index of a partitioned table cannot be on an expression.
-            if (form, property) != (Kind::InferredConflict, Kind::Partitions) {
-                let paths = PATHS.into_iter().chain(Kind::CALLERS.iter().map(|kind| kind.name()));
-                triples.extend(paths.map(|path| (form, property, path)));
-            }
+            let paths = PATHS.into_iter().chain(Kind::CALLERS.iter().map(|kind| kind.name()));
+            triples.extend(paths.map(|path| (form, property, path)));
         }
     }
     triples

@@ -92,6 +92,8 @@ fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
     omitted.extend((!plan.has(Calm) || plan.has(SmallSlices)).then_some(Kind::LargeTable));
     // A snapshot that exists on only one follower cannot serve functions.
     omitted.extend(plan.has(FollowerReads).then_some(Kind::ReadOnly));
+    // The oracle replays each client by itself, and a marker needs a simple query.
+    omitted.extend([Kind::SecondClient, Kind::Bind]);
     let checks_outage = plan.has(CatalogOutage);
     let clients = if rng.below(4) == 0 && !checks_outage { rng.range(2, 3) } else { 1 };
     let markers = match rng.below(3) {

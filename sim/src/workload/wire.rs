@@ -21,10 +21,18 @@ pub fn start_connection_to(database: &str) -> (Client, BytesMut) {
     (client, bytes)
 }
 
-/// Encodes `request` as a simple query. If `prefers_extended` is set, a single statement without
-/// `COPY` data uses the extended query protocol instead.
+/// Encodes `request` as a simple query, or as its [binding](Request::binding). If `prefers_extended`
+/// is set, a single statement without `COPY` data uses the extended query protocol.
 pub fn encode(request: &Request, prefers_extended: bool) -> BytesMut {
     let mut bytes = BytesMut::new();
+    if let Some((statement, argument)) = request.binding() {
+        let parameters = vec![argument.map(|text| text.to_owned().into())];
+        client::bind(&mut bytes, BindRequest { statement, parameters, ..BindRequest::default() });
+        client::describe_portal(&mut bytes, "");
+        client::execute(&mut bytes, "", 0);
+        client::sync(&mut bytes);
+        return bytes;
+    }
     if prefers_extended && request.copy_data.is_none() && request.purpose != Purpose::MultiStatement
     {
         client::extended_query(&mut bytes, &request.text, &[]);

@@ -29,6 +29,7 @@ static GRAMMARS: LazyLock<Grammars> = LazyLock::new(|| Grammars {
     catalog: Grammar::default(),
 });
 
+const IMMEDIATE: &str = "set constraints all immediate";
 /// The maximum nesting depth of savepoints, not counting those around single statements.
 const SAVEPOINT_DEPTH_MAX: usize = 2;
 /// The number of kinds to try before concluding that none applies to the current model.
@@ -104,6 +105,9 @@ impl Builder {
         if omitted.contains(&Kind::DeferredKey) {
             weights.remove(&Kind::DeferredTrigger);
         }
+        if omitted.contains(&Kind::DdlInTransaction) {
+            weights.remove(&Kind::OnlineChange);
+        }
         if !rng.percent(COLD_PROGRAMS_PERCENT) {
             weights.retain(|kind, _| !matches!(kind, Kind::ColdTable | Kind::SetEngine));
         }
@@ -151,6 +155,7 @@ impl Builder {
             0..28 if self.allows(Kind::Block) => self.add_block(),
             28..35 if self.allows(Kind::MultiStatement) => self.add_multi_statement(),
             35..39 if self.allows(Kind::Disconnect) => self.push(Transaction::Reconnect, 0),
+            39..51 if self.allows(Kind::SecondClient) => self.add_interleaving(),
             _ => self.add_autocommit(),
         }
     }
@@ -211,7 +216,7 @@ impl Builder {
         }
         if changes_model && self.model.has_deferred_keys {
             // PostgreSQL refuses to alter a table that has deferred checks pending.
-            let immediate = Statement::new(Kind::DeferredKey, "set constraints all immediate");
+            let immediate = Statement::new(Kind::DeferredKey, IMMEDIATE);
             steps = without_kind(steps, Kind::SetConstraints);
             steps.insert(0, Step::Statement(immediate));
         }
@@ -220,6 +225,53 @@ impl Builder {
         }
         let begin = self.begin(changes_model);
         self.push(Transaction::Block { begin, steps, ending }, if commits { 5 } else { 25 });
+    }
+
+    /// Adds a block between whose statements a second client runs its own. Either the block only
+    /// reads a snapshot, or both clients are at `READ COMMITTED`, because Basalt and PostgreSQL
+    /// report different conflicts otherwise.
+    fn add_interleaving(&mut self) {
+        const SNAPSHOTS: [&str; 3] =
+            ["repeatable read", "repeatable read read only", "serializable read only"];
+        let is_reader = self.rng.percent(30);
+        let only_reads = |kind: Kind| kind.group() == Group::Query && kind != Kind::LockingRead;
+        let mut statements = Vec::new();
+        for _ in 0..self.rng.between(2, 5) {
+            let own = self.pick_kind(|kind| kind.is_repeatable() && only_reads(kind) == is_reader);
+            statements.extend(own.and_then(|kind| self.statements(kind)).into_iter().flatten());
+            let kind = match self.rng.below(10) {
+                0..4 if !is_reader => Some(Kind::LockProbe),
+                4..6 if !is_reader => Some(Kind::OnlineChange),
+                _ => {
+                    self.pick_kind(|kind| kind.is_repeatable() && !(is_reader && only_reads(kind)))
+                }
+            };
+            self.is_focus_fixed = self.rng.percent(if is_reader { 30 } else { 80 });
+            let other =
+                kind.filter(|kind| self.allows(*kind)).and_then(|kind| self.statements(kind));
+            self.is_focus_fixed = false;
+            let mut other = other.unwrap_or_default();
+            let Some(mut last) = other.pop() else { continue };
+            self.transactions.extend(other.into_iter().map(Transaction::Single));
+            last.context.push(Kind::SecondClient);
+            statements.push(last);
+        }
+        if !is_reader && self.model.has_deferred_keys {
+            // Basalt locks the parent of a deferred foreign key at once, and PostgreSQL at the check.
+            if statements.iter().any(|statement| statement.kind == Kind::OnlineChange) {
+                statements.retain(|statement| {
+                    statement.kind.is_ddl() || !statement.context.contains(&Kind::SecondClient)
+                });
+            } else {
+                statements.insert(0, Statement::new(Kind::DeferredKey, IMMEDIATE));
+            }
+        }
+        let level = if is_reader { *self.rng.pick(&SNAPSHOTS) } else { "read committed" };
+        let steps = self.guarded(statements.into_iter().map(Step::Statement).collect());
+        let ending =
+            if self.sometimes(Kind::Rollback, 20) { Ending::Rollback } else { Ending::Commit };
+        let begin = format!("begin transaction isolation level {level}");
+        self.push(Transaction::Block { begin, steps, ending }, 5);
     }
 
     fn begin(&mut self, changes_model: bool) -> String {

@@ -101,7 +101,8 @@ kinds! {
     UnorderedLimit "unordered-limit" Query Anywhere 6 Safe "select count(*) from (";
     FailingExpression "failing-expression" Query Anywhere 5 Risky "100 / ";
     RoutineQuery "routine-query" Query Anywhere 6 Safe "total(";
-    SystemValue "system-value" Query Anywhere 5 Safe "tableoid";
+    WholeRows "whole-rows" Query Anywhere 16 Safe ".*";
+    LockProbe "lock-probe" Query Part 1 Safe " skip locked";
     Error "error" Query Part 1 Risky "select 1 / 0";
 
     Load "load" Dml Part 1 Safe " from generate_series(1, ";
@@ -120,8 +121,7 @@ kinds! {
     InsertSelect "insert-select" Dml Anywhere 6 Risky " order by x.id";
     RowAssignment "row-assignment" Dml Anywhere 5 Risky ") = (select ";
     SeveralWrites "several-writes" Dml Anywhere 6 Risky "with moved as ";
-    InferredConflict "inferred-conflict" Dml Anywhere 10 Risky " on conflict ((";
-    MergeQuery "merge-query" Dml Anywhere 6 Risky " using (select ";
+    ChangeKey "change-key" Dml Anywhere 8 Risky " set id = -";
 
     Prelude "prelude" Ddl Part 1 Safe "create aggregate ";
     CreateTable "create-table" Ddl Anywhere 8 Safe "create table ";
@@ -150,6 +150,7 @@ kinds! {
     AddCheck "add-check" Ddl Anywhere 3 Risky " check (";
     AddForeignKey "add-foreign-key" Ddl Anywhere 4 Risky " foreign key (";
     ValidateConstraint "validate-constraint" Ddl Anywhere 3 Risky " validate constraint ";
+    OnlineChange "online-change" Ddl Part 1 Risky " validate constraint ";
     DropConstraint "drop-constraint" Ddl Anywhere 3 Safe " drop constraint if exists ";
     CreateIndex "create-index" Ddl Anywhere 5 Safe "create index ";
     UniqueIndex "unique-index" Ddl Anywhere 3 Risky "create unique index ";
@@ -157,7 +158,7 @@ kinds! {
     PartialIndex "partial-index" Ddl Anywhere 2 Safe ") where id > ";
     InvertedIndex "inverted-index" Ddl Anywhere 3 Safe " using gin ";
     FunctionIndex "function-index" Ddl Anywhere 2 Safe "(opaque(";
-    ArbiterIndex "arbiter-index" Ddl Anywhere 1 Safe "((id + 1))";
+    ArbiterIndex "arbiter-index" Ddl Anywhere 2 Safe "((id + 1))";
     FunctionCheck "function-check" Ddl Anywhere 1 Risky "all_below(";
     FunctionDefault "function-default" Ddl Anywhere 1 Safe " add column given";
     Exclusion "exclusion" Ddl Anywhere 1 Safe " exclude using ";
@@ -228,7 +229,8 @@ kinds! {
     Keyless "keyless" Feature Part 1 Safe "constraint keyless";
     Partitions "partitions" Feature Part 1 Safe " partition of ";
     LargeTable "large-table" Feature Part 1 Safe "generate_series(1, 1100)";
-    NameClash "name-clash" Feature Part 1 Safe ", x text";
+    SecondClient "second-client" Feature Part 1 Safe "/* second client */";
+    Bind "bind" Feature Part 1 Safe "/* bind */";
     RoutineCall "routine-call" Feature Part 1 Safe "same((";
     ReadOnly "read-only" Feature Part 1 Safe ", read only";
     ColdTable "cold-table" Feature Part 1 Safe " using vinyl";

@@ -87,6 +87,8 @@ pub struct Relation {
     /// Whether the table may have a foreign key. It gets at most one, because the outcome of
     /// several referential actions on one row depends on their order.
     pub has_foreign_key: bool,
+    /// The targets of `ON CONFLICT` that name a unique index other than the key.
+    pub conflict_targets: Vec<String>,
 }
 
 impl Relation {
@@ -104,6 +106,7 @@ impl Relation {
             has_unique_id: false,
             has_other_unique_key: false,
             has_foreign_key: false,
+            conflict_targets: Vec::new(),
         }
     }
 
@@ -127,6 +130,7 @@ impl Relation {
             columns: self.columns.iter().map(column).collect(),
             has_key: self.is_table(),
             has_whole_row: !self.has_serial_column,
+            conflict_targets: self.conflict_targets.clone(),
             definition: Vec::new(),
         }
     }

@@ -19,7 +19,7 @@ impl Builder {
     /// relation.
     pub fn read_or_write(&mut self, kind: Kind) -> Option<Vec<Statement>> {
         let statement = match kind {
-            Kind::Query => self.query(),
+            Kind::Query | Kind::WholeRows => self.query(kind),
             Kind::Lookup => self.lookup()?,
             Kind::LockingRead => self.locking_read()?,
             Kind::CallFunction => {
@@ -62,11 +62,14 @@ impl Builder {
         Some(vec![statement])
     }
 
-    fn query(&mut self) -> Statement {
+    fn query(&mut self, kind: Kind) -> Statement {
         let tables: Vec<Table> = self.model.relations.iter().map(Relation::to_table).collect();
         let scans_max = if self.rng.percent(15) { 3 } else { 2 };
-        let tree = self.bounded(&tables, scans_max, |generator| generator.statement());
-        Statement::from_tree(Kind::Query, tree)
+        let tree = self.bounded(&tables, scans_max, |generator| match kind {
+            Kind::WholeRows => generator.whole_rows(),
+            _ => generator.statement(),
+        });
+        Statement::from_tree(kind, tree)
     }
 
     /// Generates a query of one table in a shape that a key or an index can serve.

@@ -5,8 +5,10 @@
 
 use super::builder::Builder;
 use super::model::{ObjectKind, words};
+use super::request::BIND;
 use super::{Group, Kind, Statement};
 use crate::tree;
+use crate::tree::Tree;
 use crate::types::{self, Type};
 
 /// The numbers of consecutive executions. Some optimizations begin only after a dozen.
@@ -61,7 +63,7 @@ impl Builder {
     pub fn called_through(&mut self, caller: Kind) -> Option<Vec<Statement>> {
         let at = self.pick_table()?;
         let column = self.rng.pick(&self.model.relations[at].columns).ty;
-        let parameter = if self.rng.percent(60) { column } else { "int4" };
+        let parameter = *self.rng.pick(&[column, column, column, "int4", "int4", "int4", "mood"]);
         let kind = self.pick_kind(Kind::is_repeatable)?;
         self.parameter = Some(parameter);
         let inner = self.statements(kind);
@@ -71,12 +73,18 @@ impl Builder {
         let (name, definition, call) = if caller == Kind::Prepare {
             let name = self.model.add_object(ObjectKind::PreparedStatement, "plan", None);
             let definition = tree![format!("prepare {name} ({parameter}) as "), body];
-            (name, definition, "execute ")
+            let binds = self.sometimes(Kind::Bind, 60);
+            (name, definition, if binds { BIND } else { "execute " })
         } else {
             let name = self.model.add_object(ObjectKind::Routine, "routine", None);
+            // A parameter can also be declared with a domain or a modifier, but with no collation.
+            let declarations = types::find(parameter)?.columns.iter();
+            let declared =
+                *self.rng.choose(declarations.filter(|text| !text.contains("collate")))?;
             let bindings = vec![
                 ("NAME", name.clone().into()),
-                ("TYPE", parameter.into()),
+                ("TYPE", declared.into()),
+                ("ASSIGNMENT", self.assignment(parameter, declared).optional()),
                 ("STATEMENT", body),
             ];
             let definition = self.expand(caller, &facts_of(kind, &text), &bindings).pop()?;
@@ -90,8 +98,37 @@ impl Builder {
         let repeatable =
             Repeatable { statement: call, parameter: Some(parameter), source, definitions };
         let first = self.execution(&repeatable);
+        let mut statements = vec![Statement::from_tree(caller, definition), first];
+        if self.rng.percent(30) {
+            statements.extend(self.change_dependency(parameter).into_iter().flatten());
+            if self.model.definitions(&repeatable.source) == repeatable.definitions {
+                statements.push(self.execution(&repeatable));
+            }
+        }
         self.repeatable.push(repeatable);
-        Some(vec![Statement::from_tree(caller, definition), first])
+        Some(statements)
+    }
+
+    /// Generates a change of the type `parameter` if it can change, or else of the table in focus.
+    fn change_dependency(&mut self, parameter: Type) -> Option<Vec<Statement>> {
+        if parameter == "mood" && self.allows(Kind::Enum) {
+            return Some(vec![Statement::new(Kind::Enum, self.add_label())]);
+        }
+        let kind =
+            self.pick_kind(|kind| kind.group() == Group::Ddl && !Kind::CALLERS.contains(&kind))?;
+        self.statements(kind)
+    }
+
+    /// Sometimes generates a PL/pgSQL block that assigns a boundary value of type `ty` to the
+    /// parameter or a variable, which are `declared` alike. The parameter then gets its value back.
+    fn assignment(&mut self, ty: Type, declared: &str) -> Tree {
+        if !self.rng.percent(if declared == ty { 10 } else { 60 }) {
+            return Tree::empty();
+        }
+        let (target, value) =
+            (self.rng.pick(&["$1", "$1", "other"]), types::constant(ty, true, &mut self.rng));
+        let variables = format!("declare saved {declared} := $1; other {declared};");
+        format!("{variables} begin {target} := {value}; $1 := saved; end;").into()
     }
 
     /// Returns the statement of `repeatable`, with a new argument if it takes one.

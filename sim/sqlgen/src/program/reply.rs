@@ -7,9 +7,9 @@ use super::{Comparison, SERIAL_PREFIX};
 /// The number of rows that a description of a result shows.
 const ROWS_SHOWN: usize = 6;
 /// The SQLSTATE classes of errors that depend on a row: cardinality violations, data exceptions, and
-/// violations of constraints and check options. If several rows cause such errors or violate a
-/// policy, any of them may be reported.
-const ROW_ERROR_CLASSES: [&str; 4] = ["21", "22", "23", "44"];
+/// violations of constraints and check options, and the code of a lock timeout. If several rows cause
+/// such errors or violate a policy, any of them may be reported.
+const ROW_ERROR_CLASSES: [&str; 5] = ["21", "22", "23", "44", "55P03"];
 
 /// The text of each column of a row, with `None` for NULL.
 type Row = Vec<Option<String>>;
@@ -123,7 +123,8 @@ impl ResultSet {
             };
             let (expected, actual) =
                 (describe(&expected_rows, &missing), describe(&actual_rows, &unexpected));
-            return Some(Difference { aspect: "rows", expected, actual });
+            let aspect = if missing.is_empty() { "additional rows" } else { "rows" };
+            return Some(Difference { aspect, expected, actual });
         }
         if comparison == Comparison::Ordered && expected_rows != actual_rows {
             let same = expected_rows.iter().zip(&actual_rows).take_while(|(a, b)| a == b).count();
@@ -136,9 +137,13 @@ impl ResultSet {
     }
 
     /// Returns the names and types of the columns, with one OID for all user-defined types.
+    /// `int4[]` counts as one, because Basalt describes an array of a domain by its base type.
     fn shape(&self) -> Vec<(&str, u32)> {
         const FIRST_USER_OID: u32 = 16384;
-        self.columns.iter().map(|(name, oid)| (name.as_str(), FIRST_USER_OID.min(*oid))).collect()
+        const INT4_ARRAY_OID: u32 = 1007;
+        let class =
+            |oid| if oid == INT4_ARRAY_OID { FIRST_USER_OID } else { FIRST_USER_OID.min(oid) };
+        self.columns.iter().map(|(name, oid)| (name.as_str(), class(*oid))).collect()
     }
 
     /// Returns the rows with each value that came from a sequence replaced by the number of its

@@ -9,6 +9,9 @@ use crate::schema::EXTENSIONS;
 /// The separator between the statements of a multi-statement query.
 const SEPARATOR: &str = "; ";
 
+/// The start of an `EXECUTE` that is sent as a `Bind` message if it is a request of its own.
+pub(super) const BIND: &str = "/* bind */ execute ";
+
 /// The prefix of a program's global names: its schemas, roles and notification channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace(String);
@@ -116,6 +119,20 @@ pub const REDISTRIBUTIONS: [(&str, &str); 2] = [
 ];
 
 impl Request {
+    /// Returns the name of a prepared statement and the text of its argument, which is `None` for
+    /// NULL, if they must be sent as a `Bind` message.
+    pub fn binding(&self) -> Option<(&str, Option<&str>)> {
+        let call = self.text.strip_prefix(BIND).filter(|_| self.purpose != Purpose::MultiStatement);
+        let (name, argument) = call?.strip_suffix(')')?.split_once('(')?;
+        let value = argument.split('\'').nth(1).unwrap_or(argument);
+        Some((name, (!argument.starts_with("null")).then_some(value)))
+    }
+
+    /// Returns whether another session must send the request, while the first one's block is open.
+    pub fn is_from_second_client(&self) -> bool {
+        self.context.contains(&Kind::SecondClient)
+    }
+
     /// Returns the request without Basalt's distribution clauses, which PostgreSQL does not have.
     pub fn for_postgres(&self) -> Request {
         let mut text = crate::schema::without_distribution(&self.text);
@@ -134,7 +151,8 @@ impl Display for Request {
             if at.is_multiple_of(2) { piece.replace(SEPARATOR, " \\; ") } else { piece.to_owned() }
         };
         let pieces: Vec<String> = self.text.split("$$").enumerate().map(escape).collect();
-        write!(f, "{};", pieces.join("$$"))?;
+        let client = if self.is_from_second_client() { "/* second client */ " } else { "" };
+        write!(f, "{client}{};", pieces.join("$$"))?;
         self.copy_data.iter().try_for_each(|data| write!(f, "\n{data}\\."))
     }
 }

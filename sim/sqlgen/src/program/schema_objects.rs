@@ -76,7 +76,8 @@ impl Builder {
         } else {
             let value = match is_plain {
                 true => format!("x.{}", column.name),
-                false => self.expression_over(&source, column.ty).to_string(),
+                // PostgreSQL would give a table the modifier of the simplified expression.
+                false => format!("({})::{}", self.expression_over(&source, column.ty), column.ty),
             };
             let select = format!("select x.{id} as a1, {value} as a2 from {from} as x");
             let condition = self.rng.percent(50).then(|| self.expression_over(&source, "bool"));
@@ -143,10 +144,14 @@ impl Builder {
         Some(format!("alter table {table} add column {column} {user_type} default {default}"))
     }
 
+    pub fn add_label(&mut self) -> String {
+        let label = self.model.add_object(ObjectKind::Label, "label", None);
+        format!("alter type mood add value '{label}' before 'ok'")
+    }
+
     fn enum_ddl(&mut self) -> Option<String> {
         if self.rng.percent(40) {
-            let label = self.model.add_object(ObjectKind::Label, "label", None);
-            return Some(format!("alter type mood add value '{label}' before 'ok'"));
+            return Some(self.add_label());
         }
         let Some(Object { name, table, .. }) = self.existing(ObjectKind::Enum) else {
             let name = self.model.add_object(ObjectKind::Enum, "color", None);

@@ -146,7 +146,10 @@ fn simpler_steps(step: &Step) -> Vec<Step> {
 fn simplifications(statement: &Statement) -> Vec<Statement> {
     let Some(tree) = &statement.tree else { return Vec::new() };
     let trees = (0..SIMPLIFICATIONS_MAX).map_while(|mut number| tree.shrink_candidate(&mut number));
-    let statements = trees.map(|tree| Statement::from_tree(statement.kind, tree));
+    let statements = trees.map(|tree| Statement {
+        context: statement.context.clone(),
+        ..Statement::from_tree(statement.kind, tree)
+    });
     statements.filter(|simpler| simpler.text.len() < statement.text.len()).collect()
 }
 

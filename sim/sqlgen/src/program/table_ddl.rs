@@ -38,6 +38,13 @@ const CONVERSIONS: &[Conversion] = &[
     Conversion { from: None, to: "text", clause: "text using {}::text", keeps_rules: false, is_injective: true },
 ];
 
+/// Conditions on the key, each followed by others that imply it.
+const PREDICATES: [&[&str]; 3] = [
+    &["id in (1, 2, 3, 5, 8)", "id = any (array[1, 2, 3, 5, 8])", "id = 3", "id = 1 or id = 2"],
+    &["id > 3", "3 < id", "not id <= 3", "(id > 3) = true", "id between 5 and 40"],
+    &["id % 2 = 0", "0 = id % 2", "id % 2 = 0 and id > 1", "(id % 2 = 0) <> false"],
+];
+
 const REFERENTIAL_ACTIONS: [&str; 7] = [
     " on delete cascade",
     " on delete cascade on update cascade",
@@ -77,6 +84,7 @@ impl Builder {
             Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
                 self.create_index(kind)?
             }
+            Kind::ArbiterIndex => self.create_arbiter_index()?,
             Kind::InvertedIndex => self.create_inverted_index()?,
             Kind::DropIndex | Kind::RenameIndex => self.change_index(kind)?,
             Kind::ValidateConstraint | Kind::DropConstraint => self.change_constraint(kind)?,
@@ -148,11 +156,6 @@ impl Builder {
         table.columns[0].is_constrained = is_partitioned;
         let engine = if table.properties.contains(&Kind::ColdTable) { COLD_ENGINE } else { "" };
         let mut parts = vec!["id int4 not null".to_owned()];
-        if self.sometimes(Kind::NameClash, 15) {
-            // Statements use this name as the alias of the table.
-            parts.push("x text".to_owned());
-            table.columns.push(Column { is_key: true, ..Column::new("x".into(), "text") });
-        }
         self.model.relations.push(table);
         for _ in 0..self.rng.between(1, 4) {
             parts.push(self.new_column(&name, true));
@@ -558,6 +561,20 @@ impl Builder {
         let unique = if kind == Kind::UniqueIndex { "unique " } else { "" };
         let name = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
         Some(format!("create {unique}index {name} on {table} {definition}"))
+    }
+
+    /// Generates a partial unique index that the key implies, and adds the ways in which
+    /// `ON CONFLICT` can name it to the model.
+    fn create_arbiter_index(&mut self) -> Option<String> {
+        let at = self.pick_table()?;
+        let (name, table) = (self.model.fresh_name("idx"), &mut self.model.relations[at]);
+        // A unique index of a partitioned table cannot be on an expression.
+        let key =
+            if self.rng.percent(70) && !table.is_partitioned() { "((id + 1))" } else { "(id)" };
+        let spellings = *self.rng.pick(&PREDICATES);
+        table.columns[0].is_constrained = true;
+        table.conflict_targets.extend(spellings.iter().map(|text| format!("{key} where {text}")));
+        Some(format!("create unique index {name} on {} {key} where {}", table.name, spellings[0]))
     }
 
     fn create_inverted_index(&mut self) -> Option<String> {

@@ -64,9 +64,6 @@ create policy own$NEW on $TABLE using ([[id % 4 <> 0;;opaque(id) % 4 <> 0;;same(
 create index idx$NEW on $TABLE [[(opaque($INTEGER));;(opaque($INTEGER) desc, id);;($INTEGER)
     where opaque(id) > 3]]
 
---: arbiter-index !partitions !arbiter-index
-create unique index idx$NEW on $TABLE ((id + 1)) where id in (1, 2, 3, 5, 8, 13)
-
 --: function-check
 alter table $TABLE add constraint rule$NEW
     check ([[opaque(id) <> 47;;all_below(array[id], 100000)]])
@@ -104,7 +101,7 @@ create table part$NEW_2 partition of $TABLE for values with (modulus 2, remainde
 
 --: in-routine rows
 create function $NAME($TYPE) returns setof text language plpgsql as $$ declare item record;
-    begin for item in $STATEMENT loop return next item::text; end loop; end $$
+    begin $ASSIGNMENT for item in $STATEMENT loop return next item::text; end loop; end $$
 
 --: in-routine reads
 create function $NAME($TYPE) returns setof text language [[sql [[stable;;volatile]] as $$
@@ -113,7 +110,7 @@ create function $NAME($TYPE) returns setof text language [[sql [[stable;;volatil
 
 --: in-routine !rows
 create function $NAME($TYPE) returns int8 language plpgsql as $$ declare changes int8;
-    begin $STATEMENT; get diagnostics changes = row_count; return changes; end $$
+    begin $ASSIGNMENT $STATEMENT; get diagnostics changes = row_count; return changes; end $$
 
 --: in-routine !rows
 create function $NAME($TYPE) returns int4 language sql as $$ $STATEMENT; select 1 $$
@@ -156,11 +153,6 @@ select x.id from $TABLE as x where opaque(x.[[id;;$INTEGER]]) [[=;;>;;<=]] $NUMB
 select [[total(x.$INTEGER), journaled();;x.id, total(x.$INTEGER) over (order by x.id);;
     x.id, all_below(array[x.$INTEGER], $NUMBER)]] from $TABLE as x where [[$KEY;;$CONDITION]]
 
---: system-value
-select x.id, [[x.tableoid::regclass::text;;(select x.tableoid::regclass::text);;
-    current_user like '%role%';;length(current_query());;current_setting('timezone')]] as value
-    from $TABLE as x where $KEY
-
 --: writing-function
 select [[x.id, noted(x.id) from $TABLE as x where $KEY;;count(*) from $TABLE as x
     where noted(x.id);;exists (select from $TABLE where noted(1));;noted(x.id) from $TABLE as x
@@ -193,14 +185,17 @@ with a as (update $TABLE as x set $COLUMN = $VALUE where x.id = $NUMBER returnin
     b as (update $TABLE as x set id = id where x.id > $NUMBER returning id)
     select id from a union all select -id from b union all select count(*) from $TABLE
 
---: inferred-conflict arbiter-index
-insert into $TABLE as x (id) values ($NUMBER) [[;;, (13)]] on conflict ((id + 1))
-    where [[id in (1, 2, 3, 5, 8, 13);;id = any (array[1, 2, 3, 5, 8, 13]);;id = 3]]
-    do [[nothing;;update set $COLUMN = $VALUE]]
+--: change-key
+update $TABLE as x set id = -x.id where $KEY
 
--- MERGE checks uniqueness after each row, so its success could depend on the order of rows.
---: merge-query !other-unique-key
-merge into $TABLE as x using (select id from $OTHER where id < $NUMBER) as y
-    on x.id = [[y.id;;y.id + 1;;(select max(z.id) from $OTHER as z where z.id <= y.id)]]
-    [[;;when matched and $CONDITION then do nothing]]
-    when matched then [[delete;;update set $COLUMN = $VALUE]]
+-- The statements that only a second client runs.
+
+-- `FOR KEY SHARE` is left out, with which PostgreSQL may wait in spite of `SKIP LOCKED`.
+--: lock-probe
+select id from $TABLE for [[update;;update;;no key update;;share]] skip locked
+
+-- The schema changes that wait for no writer. Only the last statement runs beside the first client.
+--: online-change
+alter table $TABLE add constraint rule$NEW check (id is not null) not valid
+[[alter table $TABLE validate constraint rule$NEW;;alter table $TABLE validate constraint rule$NEW;;
+    analyze $TABLE;;comment on table $TABLE is 'busy']]

@@ -54,7 +54,10 @@ fn late_input_of_a_fuzzer_changes_only_the_end_of_a_program() {
 #[test]
 fn every_kind_is_generated() {
     let mut missing: BTreeSet<Kind> = Kind::ALL.iter().copied().collect();
-    for transaction in (0..100).flat_map(|seed| program(seed).transactions) {
+    for transaction in (0..1_000).flat_map(|seed| program(seed).transactions) {
+        if missing.is_empty() {
+            break;
+        }
         let text = script(&transaction);
         missing.retain(|kind| kind.group() != Group::Feature || !text.contains(kind.keyword()));
         for statement in transaction.statements() {
