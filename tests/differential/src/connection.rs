@@ -1,7 +1,7 @@
 //! A minimal PostgreSQL client that pipelines simple queries and returns the responses
 //! uninterpreted.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -131,24 +131,6 @@ impl Connection {
     /// Sends each statement as a separate simple query, without waiting for responses.
     pub fn send_queries(&mut self, statements: &[String]) -> Result<()> {
         self.send(|buffer| statements.iter().try_for_each(|text| frontend::query(text, buffer)))
-    }
-
-    /// Returns whether the whole response to the only outstanding query has arrived, or does so
-    /// without a pause of `timeout`.
-    pub fn has_response(&mut self, timeout: Duration) -> Result<bool> {
-        // `ReadyForQuery` consists of its type, its length and one status byte.
-        let is_complete = |bytes: &[u8]| matches!(bytes, [.., b'Z', 0, 0, 0, 5, _]);
-        self.socket.set_read_timeout(Some(timeout))?;
-        while !is_complete(&self.received) {
-            let mut part = [0; 1 << 13];
-            match self.socket.read(&mut part) {
-                Ok(0) => bail!("the server closed the connection"),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                length => self.received.extend_from_slice(&part[..length?]),
-            }
-        }
-        self.socket.set_read_timeout(Some(READ_TIMEOUT))?;
-        Ok(is_complete(&self.received))
     }
 
     /// Reads the response to the oldest outstanding query.

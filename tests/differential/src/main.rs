@@ -10,25 +10,21 @@
 //! difference is shrunk for as long as it shows the same difference, and cases that shrink to the
 //! same shape are grouped. All SQL comes from [`basalt_sqlgen`] and is determined by the seed.
 //!
-//! Another mode runs [schedules](schedule) of concurrent transactions on the tables of [`fixture`].
-//! Whole programs with DDL, routines and privileges are compared by `basalt-sim sql`.
+//! Whole programs with DDL, routines, privileges and a second client are compared by
+//! `basalt-sim sql`.
 
 mod compare;
 mod connection;
-mod fixture;
 mod report;
 mod round;
-mod schedule;
-mod template;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
 use basalt_sqlgen::expression::Grammars;
 use basalt_sqlgen::grammar::Grammar;
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 
-use fixture::Variant;
 use report::Report;
 use round::{CaseKind, Servers};
 
@@ -54,9 +50,6 @@ struct Options {
     /// Number of test cases per round, which share one set of tables
     #[arg(long, default_value_t = 2000)]
     round: u64,
-    /// Variants of the tables for schedules, separated by commas
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Variant::value_variants().to_vec())]
-    variants: Vec<Variant>,
 }
 
 fn main() -> Result<ExitCode> {
@@ -75,13 +68,7 @@ fn main() -> Result<ExitCode> {
     let mut outcome = Ok(());
     while outcome.is_ok() && !report.is_finished() {
         let kinds = options.only.map_or(CaseKind::MIX.to_vec(), |kind| vec![kind]);
-        outcome = match options.only {
-            Some(CaseKind::Schedule) => {
-                let variant = options.variants[seed as usize % options.variants.len()];
-                schedule::run([&options.postgres, &options.basalt], variant, seed, &mut report)
-            }
-            _ => round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report),
-        };
+        outcome = round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report);
         report.progress(seed);
         seed += 1;
     }

@@ -1,11 +1,8 @@
 //! The test report, which groups similar differences.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt::{self, Display, Formatter};
 use std::time::Instant;
-
-use anyhow::Result;
 
 use crate::compare::Difference;
 use crate::connection::{Failure, QueryResponse};
@@ -31,14 +28,10 @@ pub struct Report {
     statements: BTreeMap<&'static str, u64>,
     /// The number of cases that failed in PostgreSQL, by SQLSTATE and normalized message.
     postgres_errors: BTreeMap<String, u64>,
-    /// How often each situation that the test cases aim at has occurred.
-    coverage: BTreeMap<String, u64>,
     statements_max: u64,
     seconds_max: u64,
     started: Instant,
     groups: BTreeMap<String, (u64, Finding)>,
-    /// The count and the smallest script of each group of unexplained differences in schedules.
-    schedule_groups: BTreeMap<String, (u64, String)>,
     /// The number of explained differences, by reason and normalized Basalt error message.
     explained: BTreeMap<(&'static str, String), u64>,
 }
@@ -48,22 +41,16 @@ impl Report {
         Report {
             statements: BTreeMap::new(),
             postgres_errors: BTreeMap::new(),
-            coverage: BTreeMap::new(),
             statements_max,
             seconds_max,
             started: Instant::now(),
             groups: BTreeMap::new(),
-            schedule_groups: BTreeMap::new(),
             explained: BTreeMap::new(),
         }
     }
 
     pub fn record_statements(&mut self, kind: &'static str, count: usize) {
         *self.statements.entry(kind).or_default() += count as u64;
-    }
-
-    pub fn record_coverage(&mut self, situation: &str) {
-        *self.coverage.entry(situation.to_owned()).or_default() += 1;
     }
 
     pub fn statement_count(&self) -> u64 {
@@ -105,24 +92,9 @@ impl Report {
         self.groups.entry(key).or_insert((0, finding)).0 += 1;
     }
 
-    /// Counts a difference in a schedule under `key`. Calls `script` only for the first in a group.
-    pub fn add_schedule(
-        &mut self,
-        key: &str,
-        script: impl FnOnce() -> Result<String>,
-    ) -> Result<()> {
-        match self.schedule_groups.entry(normalize(key)) {
-            Entry::Occupied(mut group) => group.get_mut().0 += 1,
-            Entry::Vacant(group) => _ = group.insert((1, script()?)),
-        }
-        Ok(())
-    }
-
     /// Returns the number of unexplained differences, and the number of their groups.
     fn totals(&self) -> (u64, usize) {
-        let of_cases = self.groups.values().map(|(count, _)| count);
-        let of_schedules = self.schedule_groups.values().map(|(count, _)| count);
-        (of_cases.chain(of_schedules).sum(), self.groups.len() + self.schedule_groups.len())
+        (self.groups.values().map(|(count, _)| count).sum(), self.groups.len())
     }
 
     /// Returns whether the statement limit or the time limit has been reached.
@@ -193,14 +165,8 @@ impl Display for Report {
             }
             writeln!(f)?;
         }
-        for (key, (count, script)) in &self.schedule_groups {
-            writeln!(f, "== {count} x {key}\n{script}")?;
-        }
         for ((reason, message), count) in &self.explained {
             writeln!(f, "explained: {count} x {reason} {message}")?;
-        }
-        for (situation, count) in &self.coverage {
-            writeln!(f, "covered: {count} x {situation}")?;
         }
         let mut errors: Vec<_> = self.postgres_errors.iter().collect();
         errors.sort_by_key(|(_, count)| std::cmp::Reverse(**count));

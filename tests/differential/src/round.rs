@@ -38,8 +38,6 @@ pub enum CaseKind {
     Query,
     Expression,
     Change,
-    /// Interleaved transactions, each set of which counts as one statement. Runs only on request.
-    Schedule,
 }
 
 impl CaseKind {
@@ -207,7 +205,6 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Query => generator.statement(),
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
-        CaseKind::Schedule => unreachable!("schedules run outside of rounds"),
     };
     Case(Tree::list(";\n", vec![statement]))
 }
