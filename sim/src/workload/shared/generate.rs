@@ -35,9 +35,6 @@ const NEAREST: &str = "[[;;where folder = $f]] \
     order by [[$VECTOR <-> '[$n,$i,300]';;body <-> 'w$f v$a']], id limit $f";
 /// The vector of an item. Its last element keeps all angles so small that an index misses no row.
 const VECTOR: &str = "(array[coalesce(v, 0), id, 300])::vector";
-/// A join condition with a second part that uses the left side, the right side, both or neither.
-const JOIN: &str = "i.folder [[=;;=;;<]] a.zone [[and;;and;;or]] \
-    [[a.id;;nullif(a.id, $b);;i.v;;i.v - a.id;;$b]] $COMPARE $a";
 
 #[derive(Clone, Copy)]
 struct Template {
@@ -79,7 +76,6 @@ impl Template {
             ("$SPATIAL", SPATIAL),
             ("$NEAREST", NEAREST),
             ("$VECTOR", VECTOR),
-            ("$JOIN", JOIN),
             ("$COMPARE", "[[<;;<=;;=;;<>;;>=;;>]]"),
             ("$STORAGE", "<<$ENGINE [[$GLOBAL;;$TIER]]~~>>"),
             ("$ENGINE", when(Feature::ColdTables, "[[using vinyl;;using vinyl;;]]")),

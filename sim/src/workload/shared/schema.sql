@@ -67,14 +67,14 @@ create function items(low int) returns setof item language plpgsql stable as $$
     declare r item; begin return query select * from item where v > low + 3;
     for r in select * from item where v = low loop return next r; end loop;
     return query select * from item where v - low between 1 and 3; end $$;
-<<create function tally(low int) returns bigint language plpgsql stable as $$ declare n bigint := 0;
+create function tally(low int) returns bigint language plpgsql stable as $$ declare n bigint := 0;
     c cursor for select v from item; x int; begin [[perform from item where v >= low;
     get diagnostics n = row_count;;open c; loop fetch c into x; exit when not found;
-    continue when x < low; n := n + 1; end loop; close c]]; return n; end $$~~>>;
+    continue when x < low; n := n + 1; end loop; close c]]; return n; end $$;
 <<alter table item add check (folder > 0)~~>>;
-<<create function add(total bigint, x int) returns bigint language plpgsql strict as $$
-    begin return total + x; end $$~~>>;
-<<create aggregate total(int) (sfunc = add, stype = bigint, initcond = 0)~~>>;
+create function add(total bigint, x int) returns bigint language plpgsql strict as $$
+    begin return total + x; end $$;
+create aggregate total(int) (sfunc = add, stype = bigint, initcond = 0);
 create function noted(k int) returns int language plpgsql as $$
     begin insert into log values ('account', k, 0, 1); return k; end $$;
 create function pass() returns trigger language plpgsql as $$
@@ -157,28 +157,22 @@ create function log_rows() returns trigger language plpgsql as $$ begin
     if tg_op <> 'INSERT' then insert into log select tg_argv[0], id, -v, 1 from o; end if;
     if tg_op <> 'DELETE' then insert into log select tg_argv[0], id, v, 1 from n; end if;
     return null; end $$;
-create function log_folder() returns trigger language plpgsql as $$ begin insert into log
-    <<select 'folder', id, 0, n from changed~~select 'folder', old.id, 0, old.n
-    where tg_argv[0] = 'old' union all select 'folder', new.id, 0, new.n where tg_argv[0] = 'new'>>;
-    return null; end $$;
--- The reference has a row trigger in place of each trigger with transition tables.
-create trigger log after [[[[delete;;update]] on folder <<referencing old table changed~~for each
-    row>> execute function log_folder('old');;[[insert;;update]] on folder <<referencing new table
-    changed~~for each row>> execute function log_folder('new')]];
+create function log_folder() returns trigger language plpgsql as $$
+    begin insert into log select 'folder', id, 0, n from changed; return null; end $$;
+create trigger log after [[[[delete;;update]] on folder referencing old;;[[insert;;update]]
+    on folder referencing new]] table changed execute function log_folder();
 create trigger revise before update [[;;of v]] on account for each row
     [[;;when (new.v > old.v)]] execute function revise();
 [[create trigger screen before insert or update of v on item for each row
     execute function screen();;]];
 [[create trigger log after insert or update or delete on account for each row
     execute function log_row('account');;create trigger log after update on account
-    <<referencing old table o new table n execute function log_rows~~for each row
-    execute function log_row>>('account')]];
+    referencing old table o new table n execute function log_rows('account')]];
 [[create constraint trigger log after insert or update or delete on item [[;;initially deferred]]
-    for each row execute function log_row('item');;<<create trigger log after update on item
+    for each row execute function log_row('item');;create trigger log after update on item
     referencing old table o new table n execute function log_rows('item'); create trigger log_old
     after delete on item referencing old table o execute function log_rows('item'); create trigger
-    log_new after insert on item referencing new table n execute function log_rows~~create trigger
-    log after insert or update or delete on item for each row execute function log_row>>('item')]];
+    log_new after insert on item referencing new table n execute function log_rows('item')]];
 <<create function shift() returns trigger language plpgsql as $$
     begin insert into log values ('account', 1, tg_argv[0]::int, 0); return null; end $$~~>>;
 <<[[create trigger opening before update on item execute function shift('1'); create trigger closing
@@ -239,8 +233,8 @@ create function sweep(f int) returns int language plpgsql as $$ declare r record
     begin for r in select id, v from item where folder = f order by id loop
     total := total + r.v; update item set v = total % 20 where id = r.id; end loop;
     return total; end $$;
-<<create function advance(k int) returns int language plpgsql as $$ begin update account
-    set rev = rev + 1 where id = k; return (select rev from account where id = k); end $$~~>>;
+create function advance(k int) returns int language plpgsql as $$ begin update account
+    set rev = rev + 1 where id = k; return (select rev from account where id = k); end $$;
 create function bump(f int) returns int language sql as
     'update folder set n = n + 1 where id = f returning n'
 
@@ -248,7 +242,7 @@ create function bump(f int) returns int language sql as
 grant usage on schema shared to sim_tenant;
 grant all on account, folder, item, log, seat, booking, place, setting<<, marker~~>> to sim_tenant;
 alter table item enable row level security;
-create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
+create policy own on item using ([[id;;same(id)]] % 3 <> 0) with check (true);
 <<alter table account enable row level security~~>>;
 <<create policy everyone on account using ([[true;;same(id) > 0]])~~>>
 

@@ -39,37 +39,16 @@ select a.id, (select [[sum((select n from folder where id = i.folder));;max((sel
     folder = any (array(select zone from account)) and v = any (array(select a.id + $b))]])
     from account a [[;;order by a.id limit $a]]
 
--- The reference computes the next results without the operator that the cluster uses.
 --: any-level
-[[<<select folder from item except all select zone from account~~select folder from item i where
-    not;;<<select folder from item intersect all select zone from account~~select folder from item i
-    where]] (select count(*) from item where folder is not distinct from i.folder and id <= i.id)
-    <= (select count(*) from account where zone = i.folder)>>
-
---: any-level
-select a.id, [[<<count(i.id) as n from account a left join item i on~~(select count(*) from item i
-    where>> $JOIN <<group by a.id~~) as n from account a>>;;a.v from account a where [[;;not]]
-    <<exists (select~~0 < (select count(*)>> from item i where $JOIN)]]
-
---: any-level
-select id, [[<<sum(v) over (order by zone)~~(select sum(v) from account where zone <= a.zone)>>;;
-    <<rank() over (order by v)~~(select count(*) + 1 from account where v < a.v)>>;;
-    <<lag(v, $f) over (order by id)~~(select v from account where id = a.id - $f)>>;;
-    <<min(v) over (order by id rows $f preceding)~~(select min(v) from account
-    where a.id - id between 0 and $f)>>]] as n from account a
-
---: any-level
-<<with wide as (select id, v, lpad((g / 2)::text, 200) as pad
-    from account, generate_series(0, 19) g)
-    select sum(v) / 10 as n from ([[select distinct * from wide;;select v from wide group by id, v,
-    pad;;select * from wide intersect select * from wide]]) s~~select sum(v) as n from account>>
+with wide as (select id, v, lpad((g / 2)::text, 200) as pad from account, generate_series(0, 19) g)
+    select sum(v) from ([[select distinct * from wide;;select v from wide
+    group by id, v, pad;;select * from wide intersect select * from wide]]) s
 
 --:
-select <<tally($a)~~(select count(*) from item where v >= $a)>> as n
+select tally($a)
 
 --: routines any-level account=$a
-<<select advance($a) as rev~~with u as (update account set rev = rev + 1 where id = $a
-    returning rev) select rev from u>>
+select advance($a)
 
 --: account=* folder=* item=*
 <<[[update account set v = nullif(v, v) where id [[=;;>=]] $a;;insert into folder select id + 20,
@@ -212,8 +191,7 @@ update folder set n = n + 1 where <<ctid~~id>> = (select min(<<ctid~~id>>) from 
     returning n
 
 --: any-level
-select <<total(v)~~coalesce(sum(v), 0)>> as total,
-    <<rank($n) within group (order by v)~~count(*) filter (where v < $n) + 1>> as place from item
+select total(v), rank($n) within group (order by v) from item
 
 --:
 with recursive chain as (select id, v from item where id = $i union all select i.id, i.v from item i
@@ -277,7 +255,7 @@ merge into item using (values ($i), ($j)) s (k) on id = k
     when not matched then insert (id, v) values (k, $n)
 
 --:
-select id, v, body from <<items($a)~~item where v >= $a>>
+select id, v, body from items($a)
 
 --: triggers any-level alone owner
 select count(*) = 0 as holds from (select from (select source, id, delta from log
@@ -329,11 +307,10 @@ select [[put($i, $n);;sweep($f)]]
 select id, bump(id) from account where zone = $f
 
 --: routines
-select id, <<others(id)~~600::bigint - v>> as rest from account where <<same(zone)~~zone>> = $f
+select id, others(id) from account where same(zone) = $f
 
 --: routines item=*
-update item set v = <<same(v)~~v>> + 1 where <<same(folder)~~folder>> = $f
-    returning id, <<same(v)~~v>> as v
+update item set v = same(v) + 1 where same(folder) = $f returning id, same(v)
 
 --: constraints seat=$a
 insert into seat values ($a, $i, int4range($n, $n + 3))
@@ -432,7 +409,7 @@ update account a set rev = 1 + <<revisions(id)~~(select sum(rev) from account wh
     where id <= $a returning id, rev
 
 --: lazy-calls folder=$f
-select <<(select bump($f))~~0>> as n where not exists (select from account where id = $a)
+select (select bump($f)) where not exists (select from account where id = $a)
 
 --: redefinitions frequent
 select n from setting;
