@@ -103,7 +103,7 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps], 0),
     ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers], 0),
     ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup], 0),
-    ("schema: a new table waits for an abandoned one", &[Databases, Backup], 37),
+    ("schema: a new table waits for an abandoned one", &[Databases, Backup], 44),
     ("feed: a copy is compared with the history", &[Feed, Backup], 0),
     ("feed: a live copy is compared with the history", &[Feed, LiveCopy], 1),
     ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves], 0),
@@ -115,7 +115,7 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers], 5),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays], 0),
     ("transaction IDs: an abandoned ID cannot commit", &[Outbox, Replicated, Buggify], 8),
-    ("schema: a transaction stores an index expression in place", &[Feed], 0),
+    ("schema: a transaction stores an index expression in place", &[Feed], 3),
 ];
 
 #[test]
@@ -203,7 +203,7 @@ fn site_loss_drops_no_response_of_a_follower_that_stays_reachable() {
 
 #[test]
 fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
-    assert_reaches(&[Policies, Sharded], 0, "both kinds of detail", |verdict| {
+    assert_reaches(&[Policies, Sharded], 1, "both kinds of detail", |verdict| {
         let has_error = |is_tenant, text| {
             let executions =
                 verdict.shared.iter().filter(|execution| execution.is_tenant == is_tenant);
