@@ -3,13 +3,16 @@
 //! The methods of this frontend wait by suspending the routine context's fiber, not by returning
 //! `Pending`.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use basalt_base::{SqlResult, UserId};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::{Memory, NullSink, RowSink, SqlRunner};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared, ResultColumn};
+use basalt_runtime::futures::suspend_once;
 use basalt_session::runner::{self, Caller, Frontend};
 use basalt_session::{Interrupt, Notice, Role, SessionContext, SessionLimits, Tag};
 use basalt_types::{Datum, SqlType};
@@ -36,7 +39,16 @@ impl<'h> RoutineContext<'h> {
         operation: impl AsyncFnOnce(&mut RoutineFrontend<'_, 'h>) -> T,
     ) -> T {
         let suspender = self.suspender;
-        suspender.wait(operation(&mut RoutineFrontend { routine_context: self, rows, sent: 0 }))
+        let frontend = &mut RoutineFrontend { routine_context: self, rows, sent: 0 };
+        let mut operation = pin!(operation(frontend));
+        // `Suspender::wait` would hide the fiber's scheduler from the statements of the operation,
+        // which could then neither yield within a row nor wait for a temporary file.
+        loop {
+            match operation.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(output) => return output,
+                Poll::Pending => suspender.wait(suspend_once()),
+            }
+        }
     }
 
     /// Runs the utility statement `stmt`, whose plan is `prepared`, and returns its row count.

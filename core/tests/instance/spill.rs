@@ -43,6 +43,28 @@ fn join_that_spills_keeps_the_order_of_its_left_rows() {
 }
 
 #[test]
+fn routine_sorts_the_results_of_a_function_in_temporary_files() {
+    let mut world = one_with_low_spill_threshold();
+    let query = "select same(id) as id from t order by 1 desc";
+    let setup = format!(
+        "create function same(n int) returns int language plpgsql as 'begin perform; return n; end';
+         prepare sorted as {query}"
+    );
+    world.expect(0, LONG, &[(&setup, "PREPARE")]);
+    for body in [
+        format!("for item in {query} loop exit; end loop"),
+        format!("open rows for {query}; fetch rows into item"),
+        "execute 'execute sorted' into item".to_owned(),
+    ] {
+        let block = format!(
+            "do $$ declare item record; rows refcursor;
+             begin {body}; raise notice 'first %', item.id; end $$"
+        );
+        world.expect(0, LONG, &[(&block, "first 8000")]);
+    }
+}
+
+#[test]
 fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
     let mut world = one_with_low_spill_threshold();
     for (query, answer) in [
