@@ -10,25 +10,27 @@
 //! | 3 | | the former row 2 | yes |
 //!
 //! Each bucket has a list of small sorted leaves. Scans and most loads produce ascending keys within
-//! a bucket, and such a key costs one comparison. Keys and values share the blocks of an arena.
+//! a bucket, and such a key costs one comparison. The leaves refer to the
+//! [bytes](super::bucket_bytes) of the keys and values.
 
 use std::collections::VecDeque;
 
 use basalt_base::BucketId;
 use basalt_storage::SparseBuckets;
 use basalt_storage::inline_key::compare;
-use basalt_types::byte_arena::ByteArena;
 use bytes::Bytes;
+
+use super::bucket_bytes::{BucketBytes, ExtentSource, Span};
 
 /// The maximum number of changes in a leaf.
 pub const LEAF_CHANGES: usize = 64;
 
-/// The net change of one key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyChange {
-    pub key: Bytes,
+/// The net change of one key. `B` holds or refers to a string of bytes.
+#[derive(Clone, Copy, Default)]
+pub struct KeyChange<B> {
+    pub key: B,
     /// The key's value after the statement, or `None` if the key is then absent.
-    pub value: Option<Bytes>,
+    pub value: Option<B>,
     /// Whether the snapshot has the key, and the statement has deleted or replaced that version.
     pub removes_stored: bool,
     /// The number of the row that added the key, until the snapshot has been searched for the key.
@@ -37,12 +39,38 @@ pub struct KeyChange {
     pub last_change: u32,
 }
 
-impl KeyChange {
+impl KeyChange<Span> {
     /// Removes the version of the key that a reader sees. No reader sees an unchecked value.
     pub fn remove(&mut self) {
         if self.unchecked_row.take().is_some() || self.value.take().is_none() {
             self.removes_stored = true;
         }
+    }
+
+    #[inline]
+    fn resolve<B>(&self, bytes: impl Fn(Span) -> B) -> KeyChange<B> {
+        let KeyChange { key, value, removes_stored, unchecked_row, last_change } = *self;
+        let (key, value) = (bytes(key), value.map(&bytes));
+        KeyChange { key, value, removes_stored, unchecked_row, last_change }
+    }
+}
+
+/// The change of one key in its map.
+pub struct ChangeEntry<'m> {
+    pub change: &'m mut KeyChange<Span>,
+    bytes: &'m mut BucketBytes,
+    source: &'m mut ExtentSource,
+}
+
+impl ChangeEntry<'_> {
+    /// Returns the change with its key and value.
+    pub fn get(&self) -> KeyChange<&[u8]> {
+        self.change.resolve(|span| self.bytes.get(span))
+    }
+
+    #[inline]
+    pub fn set_value(&mut self, value: &[u8]) {
+        self.change.value = Some(self.bytes.push(value, self.source));
     }
 }
 
@@ -58,10 +86,10 @@ pub struct UncheckedKey {
 #[derive(Default)]
 pub struct ChangeMap {
     /// No leaf is empty.
-    buckets: SparseBuckets<BucketLeaves>,
+    buckets: SparseBuckets<(BucketLeaves, BucketBytes)>,
     /// A bucket below which there are no changes.
     drained_below: u16,
-    arena: ByteArena,
+    source: ExtentSource,
     count: usize,
     /// The first bucket and leaf that may have unchecked keys, or `None` if there are none.
     unchecked_from: Option<(BucketId, usize)>,
@@ -74,45 +102,35 @@ impl ChangeMap {
     }
 
     /// Iterates over the changes in the order of bucket and key.
-    pub fn changes(&self) -> impl Iterator<Item = (BucketId, &KeyChange)> {
-        self.buckets.iter_from(BucketId(0)).flat_map(|(bucket, leaves)| {
+    pub fn changes(&self) -> impl Iterator<Item = (BucketId, KeyChange<&[u8]>)> {
+        self.buckets.iter_from(BucketId(0)).flat_map(|(bucket, (leaves, bytes))| {
             let changes = leaves.earlier.iter().flatten().chain(&leaves.last);
-            changes.map(move |change| (bucket, change))
+            changes.map(move |change| (bucket, change.resolve(|span| bytes.get(span))))
         })
     }
 
-    /// Returns a copy of `value` that shares an allocation with its neighbors.
-    pub fn copy(&mut self, value: &[u8]) -> Bytes {
-        self.arena.copy(value)
-    }
-
     /// Returns the change of a key, or `None` if the key is unchanged.
-    pub fn get(&self, bucket: BucketId, key: &[u8]) -> Option<&KeyChange> {
-        let leaves = self.buckets.get(bucket)?;
-        let (leaf, position) = leaves.search(key);
-        position.ok().map(|position| &leaves.leaf(leaf)[position])
+    pub fn get(&self, bucket: BucketId, key: &[u8]) -> Option<KeyChange<&[u8]>> {
+        let (leaves, bytes) = self.buckets.get(bucket)?;
+        let (leaf, position) = leaves.search(key, bytes);
+        Some(leaves.leaf(leaf)[position.ok()?].resolve(|span| bytes.get(span)))
     }
 
-    /// Returns the change of a key, which has no effect yet if the key was unchanged.
-    pub fn entry(&mut self, bucket: BucketId, key: &[u8]) -> &mut KeyChange {
-        let leaves = self.buckets.get_or_insert(bucket);
-        let (mut leaf, mut position) = match leaves.search(key) {
-            (leaf, Ok(position)) => return &mut leaves.leaf_mut(leaf)[position],
-            (leaf, Err(position)) => (leaf, position),
-        };
-        if leaves.leaf(leaf).len() == LEAF_CHANGES {
-            // Ascending keys would leave every leaf half empty if it were split in the middle.
-            let split = if position == LEAF_CHANGES { position } else { LEAF_CHANGES / 2 };
-            leaves.split(leaf, split);
-            if position >= split {
-                (leaf, position) = (leaf + 1, position - split);
+    /// Returns the change of a key, which has no effect yet if the key was unchanged. A new key gets
+    /// room for a value of `value_bytes` next to it.
+    #[inline]
+    pub fn entry(&mut self, bucket: BucketId, key: &[u8], value_bytes: usize) -> ChangeEntry<'_> {
+        let ((leaves, bytes), source) = (self.buckets.get_or_insert(bucket), &mut self.source);
+        let change = match leaves.search(key, bytes) {
+            (leaf, Ok(position)) => &mut leaves.leaf_mut(leaf)[position],
+            (leaf, Err(position)) => {
+                self.count += 1;
+                self.drained_below = 0;
+                bytes.reserve(key.len() + value_bytes, source);
+                leaves.insert(leaf, position, bytes.push(key, source))
             }
-        }
-        self.count += 1;
-        self.drained_below = 0;
-        let leaf = leaves.leaf_mut(leaf);
-        leaf.insert(position, KeyChange { key: self.arena.copy(key), ..KeyChange::default() });
-        &mut leaf[position]
+        };
+        ChangeEntry { change, bytes, source }
     }
 
     /// Records that [`KeyChange::unchecked_row`] has been set for some key.
@@ -131,7 +149,8 @@ impl ChangeMap {
         let Some((first_bucket, mut first_leaf)) = self.unchecked_from.take() else { return keys };
         let mut from = Some(first_bucket);
         while let Some(bucket) = from.and_then(|from| self.buckets.first_from(from)) {
-            let leaves = self.buckets.get_mut(bucket).expect("the bucket is in use");
+            let (leaves, bytes) = self.buckets.get_mut(bucket).expect("the bucket is in use");
+            bytes.close();
             for at in std::mem::take(&mut first_leaf)..=leaves.earlier.len() {
                 if examined >= limit {
                     self.unchecked_from = Some((bucket, at));
@@ -141,7 +160,7 @@ impl ChangeMap {
                 examined += leaf.len();
                 for change in leaf {
                     if let Some(row) = change.unchecked_row.take() {
-                        keys.push(UncheckedKey { row, bucket, key: change.key.clone() });
+                        keys.push(UncheckedKey { row, bucket, key: bytes.share(change.key) });
                     }
                 }
             }
@@ -150,53 +169,80 @@ impl ChangeMap {
         keys
     }
 
-    /// Removes and returns the first few changes and their bucket, or `None` if none are left.
-    pub fn pop_leaf(&mut self) -> Option<(BucketId, Vec<KeyChange>)> {
+    /// Removes the first few changes and passes each to `visit`. Returns their number, or `None` if
+    /// none were left.
+    pub fn pop_leaf(&mut self, mut visit: impl FnMut(BucketId, KeyChange<Bytes>)) -> Option<usize> {
         let bucket = self.buckets.first_from(BucketId(self.drained_below))?;
         self.drained_below = bucket.0;
-        let leaf = match self.buckets.get_mut(bucket)?.earlier.pop_front() {
-            Some(leaf) => leaf,
-            None => self.buckets.take(bucket)?.last,
-        };
+        let (leaves, bytes) = self.buckets.get_mut(bucket)?;
+        let leaf = leaves.earlier.pop_front().unwrap_or_else(|| std::mem::take(&mut leaves.last));
+        bytes.close();
+        for change in &leaf {
+            visit(bucket, change.resolve(|span| bytes.share(span)));
+        }
+        if leaves.last.is_empty() {
+            self.buckets.take(bucket);
+        }
         self.count -= leaf.len();
-        Some((bucket, leaf))
+        Some(leaf.len())
     }
 }
+
+type Leaf = Vec<KeyChange<Span>>;
 
 /// The leaves of one bucket in key order. Most buckets have only one, which needs no list.
 #[derive(Default)]
 struct BucketLeaves {
-    earlier: VecDeque<Vec<KeyChange>>,
-    last: Vec<KeyChange>,
+    earlier: VecDeque<Leaf>,
+    last: Leaf,
 }
 
 impl BucketLeaves {
     #[inline]
-    fn leaf(&self, at: usize) -> &[KeyChange] {
+    fn leaf(&self, at: usize) -> &Leaf {
         self.earlier.get(at).unwrap_or(&self.last)
     }
 
     #[inline]
-    fn leaf_mut(&mut self, at: usize) -> &mut Vec<KeyChange> {
+    fn leaf_mut(&mut self, at: usize) -> &mut Leaf {
         self.earlier.get_mut(at).unwrap_or(&mut self.last)
+    }
+
+    /// Inserts a change without effect for `key` at `position` in the leaf `at`, and returns it.
+    #[inline]
+    fn insert(&mut self, mut at: usize, mut position: usize, key: Span) -> &mut KeyChange<Span> {
+        if self.leaf(at).len() == LEAF_CHANGES {
+            // Ascending keys would leave every leaf half empty if it were split in the middle.
+            let split = if position == LEAF_CHANGES { position } else { LEAF_CHANGES / 2 };
+            self.split(at, split);
+            if position >= split {
+                (at, position) = (at + 1, position - split);
+            }
+        }
+        let leaf = self.leaf_mut(at);
+        leaf.insert(position, KeyChange { key, ..KeyChange::default() });
+        &mut leaf[position]
     }
 
     /// Moves the changes of the leaf `at` from `position` on to a new leaf after it.
     fn split(&mut self, at: usize, position: usize) {
-        let mut upper = Vec::with_capacity(LEAF_CHANGES);
+        // As with an extent, writing the whole leaf first spares each insert a cache miss.
+        let mut upper = std::hint::black_box(vec![KeyChange::default(); LEAF_CHANGES]);
+        upper.clear();
         upper.extend(self.leaf_mut(at).drain(position..));
         let lower = std::mem::replace(self.leaf_mut(at), upper);
         self.earlier.insert(at, lower);
     }
 
     /// Returns the leaf for `key`, and the position at which the key is or would be inserted.
-    fn search(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
-        let precedes_key =
-            |leaf: &Vec<KeyChange>| leaf.last().is_none_or(|last| compare(&last.key, key).is_lt());
+    #[inline]
+    fn search(&self, key: &[u8], bytes: &BucketBytes) -> (usize, Result<usize, usize>) {
+        let order = |change: &KeyChange<Span>| compare(bytes.get(change.key), key);
+        let precedes_key = |leaf: &Leaf| leaf.last().is_none_or(|last| order(last).is_lt());
         if precedes_key(&self.last) {
             return (self.earlier.len(), Err(self.last.len()));
         }
         let leaf = self.earlier.partition_point(precedes_key);
-        (leaf, self.leaf(leaf).binary_search_by(|change| compare(&change.key, key)))
+        (leaf, self.leaf(leaf).binary_search_by(order))
     }
 }

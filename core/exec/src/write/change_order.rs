@@ -23,7 +23,7 @@ use basalt_base::{BucketId, SqlError, SqlResult, SqlState, wire_enum, wire_struc
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use super::change_map::KeyChange;
+use super::change_map::{ChangeEntry, KeyChange};
 use crate::ExecContext;
 
 /// The approximate memory of a ranked change, of a dependency or of a version, in bytes.
@@ -82,18 +82,25 @@ impl KeyReuse {
     /// Records that the change `number` is about to write or remove the key of `entry`, and returns
     /// its conflict with the key's previous change, if there is one.
     #[inline]
-    pub fn of(entry: &mut KeyChange, number: u32, is_removal: bool) -> Option<KeyReuse> {
-        let other = std::mem::replace(&mut entry.last_change, number);
+    pub fn of(entry: &mut ChangeEntry<'_>, number: u32, is_removal: bool) -> Option<KeyReuse> {
+        let other = std::mem::replace(&mut entry.change.last_change, number);
         if other == 0 || other == number {
             return None;
         }
-        let key = entry.key.clone();
-        if is_removal && entry.unchecked_row.is_some() {
+        Some(KeyReuse::between(entry, other, number, is_removal))
+    }
+
+    /// Returns the conflict of the change `number` with the `other` one, which has last written `entry`.
+    #[cold]
+    fn between(entry: &mut ChangeEntry<'_>, other: u32, number: u32, is_removal: bool) -> KeyReuse {
+        let key = Bytes::copy_from_slice(entry.get().key);
+        if is_removal && entry.change.unchecked_row.is_some() {
             // The other change has taken the key from the stored row, which gives it up only now.
-            entry.last_change = other;
-            return Some(KeyReuse { earlier: number, later: other, key, value: None });
+            entry.change.last_change = other;
+            return KeyReuse { earlier: number, later: other, key, value: None };
         }
-        Some(KeyReuse { earlier: other, later: number, key, value: entry.value.clone() })
+        let value = entry.get().value.map(Bytes::copy_from_slice);
+        KeyReuse { earlier: other, later: number, key, value }
     }
 }
 
@@ -202,7 +209,9 @@ impl ChangeOrder {
         graph.changes.entry(earlier).or_default();
         graph.changes.entry(later).or_default().predecessors.push(earlier);
         let Some(bucket) = row_bucket else { return Ok(()) };
-        graph.version_bytes += value.as_ref().map_or(0, Bytes::len);
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        context.memory.reserve(key.len() + bytes)?;
+        graph.version_bytes += bytes;
         graph.versions.entry((bucket, key)).or_default().push((earlier, value));
         if graph.version_bytes <= VALUE_BYTES_MAX {
             return Ok(());
@@ -256,7 +265,7 @@ impl ChangeOrder {
 
     /// Removes and returns the order of the write for the primary key `entry` in `bucket`.
     #[inline]
-    pub fn take(&mut self, bucket: BucketId, entry: &KeyChange) -> RowOrder {
+    pub fn take(&mut self, bucket: BucketId, entry: &KeyChange<Bytes>) -> RowOrder {
         match self {
             ChangeOrder::Decoded(graph) => graph.take(bucket, entry).unwrap_or_default(),
             ChangeOrder::Undecoded { is_unknown: is_unknown @ true } => {
@@ -288,7 +297,7 @@ impl Dependencies {
     }
 
     /// Returns `None` if the last change of `entry` has no rank.
-    fn take(&mut self, bucket: BucketId, entry: &KeyChange) -> Option<RowOrder> {
+    fn take(&mut self, bucket: BucketId, entry: &KeyChange<Bytes>) -> Option<RowOrder> {
         let versions = self.versions.remove(&(bucket, entry.key.clone())).unwrap_or_default();
         let last = self.rank_of(entry.last_change)?;
         let earlier = versions.into_iter().map(|(number, row)| Some((self.rank_of(number)?, row)));

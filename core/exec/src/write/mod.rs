@@ -20,10 +20,12 @@
 //! | `upsert_batch` | batches of `ON CONFLICT` in a procedural statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
+//! | `bucket_bytes` | the memory for their keys and rows |
 //! | `change_order` | the order in which subscribers receive the changes |
 //! | `change_list`, `transition_tables` | the changes that are kept for the end of the statement |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
+mod bucket_bytes;
 pub(crate) mod change_list;
 pub mod change_map;
 pub mod change_order;

@@ -14,8 +14,9 @@ use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::{Arbiter, Arbiters, Prepared, RowLock};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};
+use bytes::Bytes;
 
-use super::change_map::{ChangeMap, KeyChange, UncheckedKey};
+use super::change_map::{ChangeMap, UncheckedKey};
 use super::change_order::{ChangeOrder, KeyReuse, RowOrder};
 use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
@@ -101,7 +102,8 @@ pub struct WriteSet<'p> {
     count: u32,
     /// The earliest row that the running batched check has found to duplicate a stored key.
     duplicate: Option<(Arbiter, UncheckedKey)>,
-    buffer: Vec<u8>,
+    /// The reused buffers for the encoded primary key and row of a change.
+    buffers: (Vec<u8>, Vec<u8>),
     order: ChangeOrder,
     /// The rank of the next change, if the statement is merged.
     merged_rank: Option<u32>,
@@ -188,7 +190,7 @@ impl<'p> WriteSets<'p> {
                     (true, Some(_)) if !changes_keys => RowLock::NoKeyUpdate,
                     (true, _) => RowLock::Update,
                 };
-                reader.lock_before_error(set.rules.table, bucket, &change.key, mode);
+                reader.lock_before_error(set.rules.table, bucket, change.key, mode);
             }
         }
     }
@@ -200,12 +202,7 @@ impl<'p> WriteSets<'p> {
         for set in &self.tables {
             for (bucket, change) in set.rows.changes().take(EARLY_LOCKS_MAX) {
                 if change.removes_stored && change.value.is_none() {
-                    reader.lock_row(
-                        set.rules.table,
-                        bucket,
-                        &change.key,
-                        RowLock::Update.into(),
-                    )?;
+                    reader.lock_row(set.rules.table, bucket, change.key, RowLock::Update.into())?;
                 }
             }
         }
@@ -224,7 +221,7 @@ impl<'p> WriteSets<'p> {
                     (true, Some(_)) if changes_keys => RowLock::NoKeyUpdate,
                     _ => continue,
                 };
-                reader.lock_row(set.rules.table, bucket, &change.key, mode.into())?;
+                reader.lock_row(set.rules.table, bucket, change.key, mode.into())?;
             }
         }
         Ok(())
@@ -256,8 +253,8 @@ impl<'p> WriteSets<'p> {
 
 impl<'p> WriteSet<'p> {
     fn new(rules: RowRules<'p>) -> WriteSet<'p> {
-        let (rows, indexes, buffer, order, merged_rank) = Default::default();
-        WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer, order, merged_rank }
+        let (rows, indexes, buffers, order, merged_rank) = Default::default();
+        WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffers, order, merged_rank }
     }
 
     fn changes(&self, key: Arbiter) -> Option<&ChangeMap> {
@@ -299,7 +296,7 @@ impl<'p> WriteSet<'p> {
         let Some(change) = self.rows.get(location.0, &location.1) else {
             return self.rules.stored_row(location, context);
         };
-        change.value.as_ref().map(|row| RowRef::new(self.rules.layout, row)?.datums()).transpose()
+        change.value.map(|row| RowRef::new(self.rules.layout, row)?.datums()).transpose()
     }
 
     /// Returns the location of the current row that equals `row` in the columns of `arbiter`.
@@ -322,9 +319,7 @@ impl<'p> WriteSet<'p> {
     ) -> SqlResult<Option<RowLocation>> {
         let unique = UniqueKey::new(self.rules, arbiter);
         match self.changes(arbiter).and_then(|changes| changes.get(entry.0, &entry.1)) {
-            Some(change) => {
-                change.value.as_ref().map(|value| unique.target(entry, value)).transpose()
-            }
+            Some(change) => change.value.map(|value| unique.target(entry, value)).transpose(),
             None => unique.find_stored(entry, context),
         }
     }
@@ -430,19 +425,16 @@ impl<'p> WriteSet<'p> {
             self.order.add_ranked(rules.table, self.count, rank, context)?;
         }
         if let Some(row) = new {
-            let (location, mut buffer) = (rules.locate(row)?, std::mem::take(&mut self.buffer));
+            let (mut key, mut buffer) = std::mem::take(&mut self.buffers);
+            let bucket = rules.locate_into(row, &mut key)?;
             buffer.clear();
             if change.encoded.is_none() {
                 rules.layout.encode(row, &mut buffer)?;
             }
             let (value, replaces) = (change.encoded.unwrap_or(&buffer), in_place.is_some());
-            self.add_key(
-                Arbiter::PrimaryKey,
-                NewEntry { location, value, row, replaces },
-                check,
-                context,
-            )?;
-            self.buffer = buffer;
+            let entry = NewEntry { bucket, key: &key, value, row, replaces };
+            self.add_key(Arbiter::PrimaryKey, entry, check, context)?;
+            self.buffers = (key, buffer);
         }
         for arbiter in indexes_with_entries(rules.table) {
             let is_unchanged = match in_place {
@@ -474,10 +466,10 @@ impl<'p> WriteSet<'p> {
             }
         }
         let Some(row) = change.new else { return Ok(()) };
-        let Some(location) = unique.locate(row)? else { return Ok(()) };
-        crate::key_encoding::check_length(&location.1)?;
-        let entry = NewEntry { location, value: &unique.index_value(row)?, row, replaces: false };
-        self.add_key(arbiter, entry, check, context)
+        let Some((bucket, key)) = unique.locate(row)? else { return Ok(()) };
+        crate::key_encoding::check_length(&key)?;
+        let (key, value) = (&key[..], &unique.index_value(row)?[..]);
+        self.add_key(arbiter, NewEntry { bucket, key, value, row, replaces: false }, check, context)
     }
 
     /// Removes the entry at `location` from the index table `entries` of an invalid index, unless
@@ -498,17 +490,19 @@ impl<'p> WriteSet<'p> {
         let unique = UniqueKey::new(rules, arbiter);
         let stored = context.reader.get(entries, *bucket, key)?;
         context.memory.reserve(2 * key.len() + stored.as_ref().map_or(0, |entry| entry.len()))?;
-        let change = self.changes_mut(arbiter).entry(*bucket, key);
+        let mut entry = self.changes_mut(arbiter).entry(*bucket, key, 0);
+        let change = entry.get();
         // A key that the statement has added without a check does not hide the stored entry.
         let is_visible =
             change.unchecked_row.is_none() && (change.removes_stored || change.value.is_some());
-        let current = if is_visible { change.value.clone() } else { stored };
-        let owner = current.as_ref().map(|entry| unique.target(location.clone(), entry));
+        let current = if is_visible { change.value.map(Bytes::copy_from_slice) } else { stored };
+        let owner = current.as_ref().map(|value| unique.target(location.clone(), value));
         let own = rules.locate(old)?;
         if owner.transpose()?.is_none_or(|owner| owner == own) {
-            change.remove();
-        } else if change.value.is_none() {
-            (change.value, change.removes_stored) = (current, true);
+            entry.change.remove();
+        } else if let Some(value) = current.filter(|_| entry.change.value.is_none()) {
+            entry.set_value(&value);
+            entry.change.removes_stored = true;
         }
         Ok(())
     }
@@ -520,9 +514,9 @@ impl<'p> WriteSet<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let number = self.count;
-        let change = self.changes_mut(arbiter).entry(bucket, &key);
-        let reuse = KeyReuse::of(change, number, true);
-        change.remove();
+        let mut entry = self.changes_mut(arbiter).entry(bucket, &key, 0);
+        let reuse = KeyReuse::of(&mut entry, number, true);
+        entry.change.remove();
         self.add_reuse(reuse, arbiter, bucket, context)?;
         context.memory.reserve_key(&key)
     }
@@ -547,29 +541,28 @@ impl<'p> WriteSet<'p> {
         check: KeyCheck,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let (NewEntry { location, value, row, replaces }, rules, number) =
+        let (NewEntry { bucket, key, value, row, replaces }, rules, number) =
             (new, self.rules, self.count);
-        context.memory.reserve(2 * location.1.len() + value.len())?;
+        context.memory.reserve(2 * key.len() + value.len())?;
         context.slice.charge_rows(value.len() / BYTES_PER_ROW);
         let changes = self.changes_mut(arbiter);
-        let value = changes.copy(value);
-        let change = changes.entry(location.0, &location.1);
-        let reuse = KeyReuse::of(change, number, false);
+        let mut entry = changes.entry(bucket, key, value.len());
+        let reuse = KeyReuse::of(&mut entry, number, false);
         if replaces {
-            change.remove();
+            entry.change.remove();
         }
-        if change.value.is_some() {
+        if entry.change.value.is_some() {
             return Err(UniqueKey::new(rules, arbiter).violation(row));
         }
-        change.value = Some(value);
+        entry.set_value(value);
         // A hidden key has enough random bits that no stored row has it.
         let is_random = || arbiter == Arbiter::PrimaryKey && rules.hidden_key().is_some();
-        let (bucket, is_free) =
-            (location.0, change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random());
+        let is_free =
+            entry.change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random();
         if !is_free && check == KeyCheck::Immediate {
-            UniqueKey::new(rules, arbiter).require_absent(location, row, context)?;
+            UniqueKey::new(rules, arbiter).require_absent((bucket, key.to_vec()), row, context)?;
         } else if !is_free {
-            change.unchecked_row = Some(number);
+            entry.change.unchecked_row = Some(number);
             changes.note_unchecked();
         }
         self.add_reuse(reuse, arbiter, bucket, context)
@@ -587,7 +580,7 @@ impl<'p> WriteSet<'p> {
             (UniqueKey::new(self.rules, arbiter), (duplicate.bucket, duplicate.key.to_vec()));
         let missing = || SqlError::internal("a duplicate key has no row in the write set");
         let change = self.changes(arbiter).and_then(|changes| changes.get(entry.0, &entry.1));
-        let value = change.and_then(|change| change.value.as_ref()).ok_or_else(missing)?;
+        let value = change.and_then(|change| change.value).ok_or_else(missing)?;
         let location = unique.target(entry.clone(), value)?;
         let row = self.current_row(&location, context)?.ok_or_else(missing)?;
         // This lookup tells the reader which stored row caused the error.
@@ -622,24 +615,24 @@ impl<'p> WriteSet<'p> {
     fn drain_some(&mut self, output: &mut DrainedWrites) -> Option<usize> {
         if self.rows.count() > 0 {
             output.writes.reserve(self.rows.count());
-            let leaf = self.rows.pop_leaf()?;
-            return Some(append_writes(self.rules.table, leaf, &mut self.order, output));
+            return append_writes(self.rules.table, &mut self.rows, &mut self.order, output);
         }
         let Some(position) = self.indexes.iter().position(|changes| changes.count() > 0) else {
             return self.order.free_some();
         };
-        let leaf = self.indexes[position].pop_leaf()?;
+        let changes = &mut self.indexes[position];
         // Storage maintains the local indexes itself.
-        Some(match UniqueKey::new(self.rules, Arbiter::Index(position)).entry_table() {
-            Some(table) => append_writes(table, leaf, &mut ChangeOrder::default(), output),
-            None => leaf.1.len(),
-        })
+        match UniqueKey::new(self.rules, Arbiter::Index(position)).entry_table() {
+            Some(table) => append_writes(table, changes, &mut ChangeOrder::default(), output),
+            None => changes.pop_leaf(|_, _| ()),
+        }
     }
 }
 
 /// A row or index entry to add to a [`ChangeMap`].
 struct NewEntry<'r> {
-    location: RowLocation,
+    bucket: BucketId,
+    key: &'r [u8],
     value: &'r [u8],
     /// The values of the row, for error messages.
     row: &'r [Datum],
@@ -662,18 +655,17 @@ pub(super) fn indexes_with_entries(table: &TableDef) -> impl Iterator<Item = Arb
         .map(|(position, _)| Arbiter::Index(position))
 }
 
-/// Appends the changes of `leaf` that have an effect or an `order` to `output`, and returns the
-/// size of `leaf`.
+/// Removes the first few `changes`, and appends those that have an effect or an `order` to the
+/// output. Returns the number of removed changes, or `None` if none were left.
 fn append_writes(
     table: &TableDef,
-    leaf: (BucketId, Vec<KeyChange>),
+    changes: &mut ChangeMap,
     order: &mut ChangeOrder,
     DrainedWrites { writes, orders }: &mut DrainedWrites,
-) -> usize {
-    let (bucket, count) = (leaf.0, leaf.1.len());
-    for change in leaf.1 {
+) -> Option<usize> {
+    changes.pop_leaf(|bucket, change| {
         match order.take(bucket, &change) {
-            RowOrder::Independent if change.value.is_none() && !change.removes_stored => continue,
+            RowOrder::Independent if change.value.is_none() && !change.removes_stored => return,
             RowOrder::Independent => {}
             order => {
                 orders.resize(writes.len(), RowOrder::Independent);
@@ -681,6 +673,5 @@ fn append_writes(
             }
         }
         writes.push(RowWrite { table: table.id, bucket, key: change.key, row: change.value });
-    }
-    count
+    })
 }
