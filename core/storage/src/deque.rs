@@ -52,7 +52,13 @@ impl<T> SegmentedQueue<T> {
     pub fn push_back(&mut self, item: T) {
         match self.segments.back_mut() {
             Some(last) if last.len() < SEGMENT_ITEMS => last.push_back(item),
-            _ => self.segments.push_back(VecDeque::from([item])),
+            last => {
+                // A queue that has filled one segment is likely to fill the next.
+                let capacity = if last.is_some() { SEGMENT_ITEMS } else { 1 };
+                let mut segment = VecDeque::with_capacity(capacity);
+                segment.push_back(item);
+                self.segments.push_back(segment);
+            }
         }
         self.len += 1;
     }

@@ -75,7 +75,7 @@ pub mod version;
 pub mod wal;
 
 pub use basalt_lsm as lsm;
-pub use btree::AllVisibleRows;
+pub use btree::{AllVisibleRows, prefetch};
 pub use bucket_trees::SparseBuckets;
 pub use changed_keys::ChangeTracker;
 pub use disk::DiskHandle;

@@ -14,6 +14,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use basalt_storage::inline_key::compare;
+use basalt_storage::prefetch;
 use basalt_types::write_block::{BlockBuilder, BlockWrite, WriteBlock};
 
 /// The sizes in bytes of the first and of the largest block of a bucket.
@@ -25,6 +26,9 @@ const RUN_WRITES: usize = 8_192;
 const RUN_BYTES: usize = 1 << 20;
 /// The number of key bytes in the integer by which a write is sorted. The rest is its position.
 const ABBREVIATED_BYTES: usize = 12;
+/// The number of writes of a run that are loaded into the CPU cache together, and the bytes of each.
+const PREFETCHED_WRITES: usize = 32;
+const PREFETCHED_BYTES: usize = 128;
 
 const _: () = assert!(RUN_WRITES < 1 << u16::BITS && BLOCK_BYTES_MAX < 1 << u16::BITS);
 
@@ -57,16 +61,40 @@ struct SortedRun {
     next: usize,
 }
 
-/// Returns the write in `blocks` that an `entry` of [`SortedRun::order`] points to.
+/// Returns the index of the block and the byte offset in an `entry` of [`SortedRun::order`].
 #[inline]
+fn position_of(entry: u128) -> (usize, usize) {
+    (usize::from((entry >> u16::BITS) as u16), usize::from(entry as u16))
+}
+
+/// Returns the write in `blocks` that an `entry` of [`SortedRun::order`] points to.
+#[inline(always)]
 fn write_of(blocks: &[WriteBlock], entry: u128) -> BlockWrite<'_> {
-    let (block, offset) = ((entry >> u16::BITS) as u16, entry as u16);
-    blocks[usize::from(block)].write_at(offset.into()).expect("an entry points to a write")
+    let (block, offset) = position_of(entry);
+    blocks[block].write_at(offset).expect("an entry points to a write")
 }
 
 impl SortedRun {
     fn peek(&self) -> BlockWrite<'_> {
         write_of(&self.blocks, self.order[self.next])
+    }
+
+    /// Moves on to the next write, and returns whether there is one.
+    #[inline]
+    fn advance(&mut self) -> bool {
+        if self.next + 1 == self.order.len() {
+            return false;
+        }
+        self.next += 1;
+        if self.next % PREFETCHED_WRITES == 1 {
+            // The merge needs each write before it knows the next, so its misses would not overlap.
+            for entry in self.order[self.next..].iter().take(PREFETCHED_WRITES) {
+                let (block, offset) = position_of(*entry);
+                let rest = &self.blocks[block].as_bytes()[offset..];
+                prefetch(&rest[..rest.len().min(PREFETCHED_BYTES)]);
+            }
+        }
+        true
     }
 }
 
@@ -138,9 +166,7 @@ impl WriteSorter {
             let write = run.peek();
             output.push_copy(&write);
             self.bytes -= write.size();
-            if run.next + 1 < run.order.len() {
-                run.next += 1;
-            } else {
+            if !run.advance() {
                 PeekMut::pop(run);
             }
         }
@@ -163,6 +189,7 @@ impl WriteSorter {
         for (at, block) in blocks.iter().enumerate() {
             // A write that is larger than `BLOCK_BYTES_MAX` has a block of its own.
             let mut offset = 0;
+            prefetch(&block.as_bytes()[..block.size().min(BLOCK_BYTES_MAX)]);
             for write in block.iter() {
                 order.push(abbreviate(write.key) | (at << u16::BITS | offset) as u128);
                 offset += write.size();
@@ -183,7 +210,8 @@ impl WriteSorter {
 /// Returns a number whose order agrees with that of the keys, and whose lowest 32 bits are zero.
 #[inline]
 fn abbreviate(key: &[u8]) -> u128 {
-    let (mut bytes, length) = ([0; size_of::<u128>()], key.len().min(ABBREVIATED_BYTES));
-    bytes[..length].copy_from_slice(&key[..length]);
-    u128::from_be_bytes(bytes)
+    // A copy into an array would have to complete before it could be read as one number.
+    let length = key.len().min(ABBREVIATED_BYTES);
+    let number = key[..length].iter().fold(0, |number, byte| number << 8 | u128::from(*byte));
+    number << u32::BITS << (8 * (ABBREVIATED_BYTES - length))
 }

@@ -20,7 +20,6 @@ use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Pins;
-use basalt_types::byte_arena::ByteArena;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
@@ -336,21 +335,35 @@ struct PageSize {
     min_rows: usize,
 }
 
-/// A consumer of scanned rows that copies them into an arena, if it has one.
-struct SharedRows<'a> {
-    rows: &'a mut Vec<Bytes>,
-    arena: Option<&'a mut ByteArena>,
+/// A consumer of scanned rows. In bulk, it copies consecutive stored rows into one allocation.
+struct SharedRows<'s> {
+    rows: Vec<Bytes>,
+    /// The rows after `rows` that have yet to be copied, or `None` if each gets its own allocation.
+    borrowed: Option<Vec<&'s [u8]>>,
 }
 
-impl ScanSink<'_> for SharedRows<'_> {
-    fn add(&mut self, row: &[u8]) {
-        self.rows.push(match &mut self.arena {
-            Some(arena) => arena.copy(row),
-            None => Bytes::copy_from_slice(row),
-        });
+impl SharedRows<'_> {
+    fn copy_borrowed(&mut self) {
+        let Some(borrowed) = self.borrowed.as_mut().filter(|rows| !rows.is_empty()) else { return };
+        let mut bytes = Bytes::from(borrowed.concat());
+        self.rows.extend(borrowed.drain(..).map(|row| bytes.split_to(row.len())));
+    }
+}
+
+impl<'s> ScanSink<'s> for SharedRows<'s> {
+    fn add(&mut self, row: &'s [u8]) {
+        match &mut self.borrowed {
+            Some(borrowed) => borrowed.push(row),
+            None => self.rows.push(Bytes::copy_from_slice(row)),
+        }
+    }
+
+    fn stored(&mut self) -> Option<&mut Vec<&'s [u8]>> {
+        self.borrowed.as_mut()
     }
 
     fn add_shared(&mut self, row: &Bytes) {
+        self.copy_borrowed();
         self.rows.push(row.clone());
     }
 }
@@ -368,7 +381,7 @@ fn scan_page(
     let PageRows { count, counts_rejected } = position.page_rows.unwrap_or(PageRows::UNLIMITED);
     let (wanted, mut counted, mut last) = (count.max(1) as usize, 0, None);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
-    let (layout, mut arena) = (layout_of(request.table), ByteArena::default());
+    let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
@@ -381,12 +394,14 @@ fn scan_page(
             filter.is_none() && !request.table.is_cold() && bytes < scanned * BULK_ROW_BYTES_MAX;
         let step_rows = if is_bulk { BULK_STEP_ROWS.min(size.rows - scanned) } else { step_rows };
         let step_rows = step_rows.min(useful_rows);
-        let mut step = Vec::with_capacity(step_rows);
-        let mut shared = SharedRows { rows: &mut step, arena: is_bulk.then_some(&mut arena) };
+        let borrowed = is_bulk.then(|| Vec::with_capacity(step_rows));
+        let mut shared = SharedRows { rows: Vec::with_capacity(step_rows), borrowed };
         scanned += match reader.scan(request, &mut position, step_rows, &mut shared) {
             Err(_) if scanned > size.min_rows && reader.take_wait().is_some() => break,
             examined => examined?.max(1),
         };
+        shared.copy_borrowed();
+        let mut step = shared.rows;
         let found = step.len();
         last = step.last().filter(|_| counts_rejected).cloned().or(last);
         if let Some(filter) = &filter {

@@ -21,7 +21,6 @@ impl Table {
             let version = VersionRef { ts, log_index, row: write.row.as_deref() };
             return vec![self.put(write.bucket, &write.key, version)];
         }
-        RowWrite::prefetch(run);
         let rows = run
             .iter()
             .map(|write| (&write.key[..], VersionRef { ts, log_index, row: write.row.as_deref() }));

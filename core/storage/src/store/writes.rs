@@ -26,6 +26,9 @@ impl Store {
         assert!(log_index >= self.applied, "entry {log_index} is applied after {}", self.applied);
         self.applied = log_index;
         self.defer_directories(writes);
+        if writes.len() > 1 {
+            RowWrite::prefetch(writes);
+        }
         self.recent_writes.record(ts, writes, self.tracks_write_history());
         for run in sorted_runs(writes) {
             match run {
