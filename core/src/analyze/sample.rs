@@ -34,6 +34,8 @@ const SCANNED_ROWS_MAX: u64 = 500_000;
 /// random sample, so more would only make the number of rows exact.
 const SCANNED_RANDOM_ROWS_MAX: u64 = 125_000;
 const BUCKETS_MIN: u64 = 100;
+/// The same for a table whose buckets are random samples. A table in a home has only 64.
+const RANDOM_BUCKETS_MIN: u64 = 4;
 const READ_AHEAD_BLOCKS: usize = 16;
 /// The number of key prefixes of one table that have statistics.
 const PREFIXES_MAX: usize = 16;
@@ -44,6 +46,8 @@ struct Sampler {
     layout: Arc<RowLayout>,
     /// The stride of the [scan](scan_buckets).
     stride: u64,
+    /// The ratio of all local buckets with rows to those that the scan reads.
+    scale: f64,
     /// The highest hash of a sampled key.
     threshold: u64,
     /// The intended limit for the number of sampled values.
@@ -96,8 +100,9 @@ pub async fn sample_table(
         let state = instance.borrow();
         let ShardReplica { store, ledger, .. } = state.replicas.shard.as_ref()?;
         let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
-        let mut sampler =
-            Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
+        let used: Vec<BucketId> =
+            store.buckets_from(id, BucketId(0)).filter(|bucket| ledger.owns(*bucket)).collect();
+        let mut sampler = Sampler::new(table.clone(), store.table_keys(id), &used, scope);
         if state.replicas.cluster_format() >= TERMS_SINCE {
             sampler.terms.extend(table.columns.iter().map(|column| TermCounter::new(column.ty)));
         }
@@ -105,11 +110,12 @@ pub async fn sample_table(
     };
     let (table, stride) = (sampler.table.clone(), sampler.stride);
     scan_buckets(instance, &table, stride, &mut |key, row| sampler.add(key, row)).await?;
-    let Sampler { scanned_rows, mut columns, terms, prefixes, .. } = sampler;
+    let Sampler { scanned_rows, scale, mut columns, terms, prefixes, .. } = sampler;
     for (column, counter) in columns.iter_mut().zip(terms) {
         column.terms = counter.finish();
     }
-    let (rows, prefixes) = (scanned_rows * stride, prefixes.into_values().collect());
+    let (rows, prefixes) =
+        ((scanned_rows as f64 * scale).round() as u64, prefixes.into_values().collect());
     Some(TableSample { version: table.version, buckets, rows, scanned_rows, columns, prefixes })
 }
 
@@ -198,19 +204,27 @@ pub(super) fn key_prefixes(table: &TableRef) -> impl Iterator<Item = Vec<ColumnI
 }
 
 impl Sampler {
-    /// Creates a sampler for `table`, which has `keys` rows in `buckets` buckets of this replica.
-    fn new(table: TableRef, keys: u64, buckets: u64, scope: SampleScope) -> Sampler {
+    /// Creates a sampler for `table`, which has `keys` rows in these `buckets` of this replica.
+    fn new(table: TableRef, keys: u64, buckets: &[BucketId], scope: SampleScope) -> Sampler {
         let (total_keys, values_max) = match scope {
             SampleScope::Whole => (keys, SAMPLE_VALUES_MAX),
             SampleScope::Share { total_keys } => (total_keys.max(keys), SENT_VALUES_MAX),
         };
         let is_random = table.distribution_columns().len() == table.primary_key.len();
-        let scanned_max = if is_random { SCANNED_RANDOM_ROWS_MAX } else { SCANNED_ROWS_MAX };
-        let stride = keys.div_ceil(scanned_max).min(buckets / BUCKETS_MIN).max(1);
+        let (scanned_max, buckets_min) = match is_random {
+            true => (SCANNED_RANDOM_ROWS_MAX, RANDOM_BUCKETS_MIN),
+            false => (SCANNED_ROWS_MAX, BUCKETS_MIN),
+        };
+        let stride = keys.div_ceil(scanned_max).min(buckets.len() as u64 / buckets_min).max(1);
+        let read = buckets.iter().filter(|bucket| u64::from(bucket.0) % stride == 0).count();
+        // Migrations can leave a replica set without any bucket that the stride selects.
+        let (stride, scale) =
+            if read == 0 { (1, 1.0) } else { (stride, buckets.len() as f64 / read as f64) };
         let wanted = SAMPLE_ROWS.min(values_max / table.columns.len().max(1) as u64);
         Sampler {
             layout: layout_of(&table),
             stride,
+            scale,
             values_max,
             threshold: (u64::MAX / (total_keys / stride).max(1)).saturating_mul(wanted + 1),
             scanned_rows: 0,

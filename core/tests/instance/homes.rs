@@ -63,6 +63,24 @@ fn await_owners(world: &mut World, home: TierBuckets, expected: &[usize]) {
 }
 
 #[test]
+fn large_table_in_a_home_is_sampled_from_some_of_its_buckets() {
+    let mut world = replica_sets(1);
+    let create = "create table big as select g id from generate_series(1, 260000) g";
+    world.expect(0, A, &[("alter system set default_placement = home", "ALTER")]);
+    world.expect(0, A, &[(create, "SELECT 260000")]);
+    world.run(Duration::from_secs(3));
+    // A scan of all rows would take 127 turns.
+    world.turn_time = MS;
+    let start = world.now;
+    world.expect(0, A, &[("analyze big", "ANALYZE")]);
+    let turns = (world.response(0, A).unwrap().1 - start) / MS;
+    assert!((30..100).contains(&turns), "{turns} turns");
+    let rows =
+        "select 'ok=' || (abs(reltuples - 260000) < 5000) from pg_class where relname = 'big'";
+    world.expect(0, A, &[(rows, "ok=true")]);
+}
+
+#[test]
 fn instances_outside_the_home_have_its_statistics() {
     let mut world = cluster();
     world.expect(1, A, &[("analyze member", "ANALYZE")]);
