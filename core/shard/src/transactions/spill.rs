@@ -89,7 +89,8 @@ impl Transactions {
     }
 
     fn table_to_spill(&self, id: TransactionId, limits: SpillLimits) -> Option<TableId> {
-        let open = self.open.get(&id).filter(|open| !open.spill.writes.is_empty())?;
+        let open = self.open.get(&id).filter(|open| !open.spill.writes.is_empty());
+        let open = open.filter(|open| !open.spill.is_sealed)?;
         let divisor = if self.has_too_many_locks(id, limits) { LOCKED_SPILL_DIVISOR } else { 1 };
         // A coordinator must know from the number and size of the writes that their commit is large.
         open.table_to_spill(limits, divisor).filter(|_| self.is_large(id))
@@ -178,6 +179,14 @@ impl Transactions {
         }
     }
 
+    /// Keeps the writes of the transaction `id` that are in memory from being spilled, even by a spill
+    /// that is in progress. Its commit reads them over many turns, and would miss those that move.
+    pub fn seal_writes(&mut self, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.spill.is_sealed = true;
+        }
+    }
+
     /// Makes a spill due for every table with buffered writes of the transaction `id`, so that
     /// [`Transactions::spilled_growth`] will include them.
     pub fn spill_all_writes(&mut self, id: TransactionId) {
@@ -251,7 +260,9 @@ impl Transactions {
         spill: Spill,
         limits: SpillLimits,
     ) {
-        if task.is_outdated() || self.open_for(task).is_none() {
+        let is_allowed =
+            |open: &mut OpenTransaction| !(open.spill.is_sealed && spill.empties_buffer());
+        if task.is_outdated() || !self.open_for(task).is_some_and(is_allowed) {
             return;
         }
         if spill.empties_buffer() && self.has_too_many_locks(task.id, limits) {

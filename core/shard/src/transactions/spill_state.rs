@@ -54,6 +54,8 @@ pub(super) struct SpillState {
     pub task: Weak<SpillTask>,
     /// Whether the transaction is committing, and so must not leave a table partly spilled.
     pub is_final: bool,
+    /// Whether the commit has begun to read the writes, so that they must stay where they are.
+    pub is_sealed: bool,
     /// The tables whose buffered writes are due to be spilled, however few they are.
     pub forced: BTreeSet<TableId>,
     /// The tables with released locks. Each has a timestamp after which it must not have been written,

@@ -12,6 +12,9 @@
 //! writers of these tables wait. This cannot deadlock, because a large transaction waits for no
 //! other transaction once it has its tables. Readers are not blocked.
 //!
+//! A transaction's buffer is read twice, a batch at a time: to check its writes, and to log them. A
+//! copy of all writes would double its memory.
+//!
 //! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
 //! as they are logged. Those to cold tables become *staged* intents, which replicas can flush
 //! before the decision. Those to tables in memory are *deferred* unless there is ample room for
@@ -64,8 +67,10 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// depend on an unreachable replica set. The lock is then released for the same duration so that
 /// others can write.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The number of rows that are checked or collected per turn.
+/// The number of rows that are checked per turn.
 const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
+/// The same for rows that must be copied from a transaction's buffer first.
+const BUFFERED_ROWS_PER_TURN: usize = 2 * TURN_ROWS;
 /// Spilled writes become intents only if the free memory is this multiple of their size. The rest
 /// is for the keys of the intents and for the log.
 const INTENT_ROOM_FACTOR: u64 = 3;
@@ -147,6 +152,10 @@ pub struct LargeCommit<'a> {
     interrupt: &'a Interrupt,
     /// The transaction that commits, or `None` for an autocommit statement.
     transaction: Option<TransactionProgress>,
+    /// The number of that transaction's writes in memory that have yet to be logged.
+    buffered: usize,
+    /// The memory that the intents for the checked writes need.
+    wanted: MemoryRequest,
     /// The spilled writes of that transaction.
     spilled: Vec<SpilledRows>,
     /// The growth so far, if the spilled writes to tables in memory are deferred.
@@ -187,6 +196,8 @@ impl<'a> LargeCommit<'a> {
                     term,
                     interrupt,
                     transaction: None,
+                    buffered: 0,
+                    wanted: MemoryRequest { bytes: 0, demand: MemoryDemand::Delete },
                     spilled: Vec::new(),
                     deferred: None,
                     builder: EntryBuilder::for_intents(entry_rows),
@@ -239,24 +250,24 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Prepares `writes`, at most one per row, as this replica set's part of the distributed
-    /// transaction `id`, whose outcome `primary` decides. The tables stay locked until the
-    /// transaction is resolved.
+    /// Prepares the writes as this replica set's part of the distributed transaction `id`, whose
+    /// outcome `primary` decides. The tables stay locked until the transaction is resolved.
     pub async fn prepare(
         mut self,
-        writes: Vec<RowWrite>,
         id: TransactionId,
         primary: GroupId,
     ) -> Result<LogIndex, LargeCommitError> {
         basalt_runtime::sometimes!("transaction: large prepare");
         self.primary = Some(primary);
         let end = |state: &mut State| prepare_intents(&state.env, &mut state.replicas, id, primary);
-        self.write(writes, Vec::new(), end).await
+        self.write(Vec::new(), Vec::new(), end).await
     }
 
-    /// Appends `writes`, at most one per row, as intents in batches, and then calls `end` to append
-    /// the commit or prepare entry. Returns that entry's index. The intents are aborted if `end`
-    /// appends none. `orders` are those of the first writes of an autocommit statement.
+    /// Appends the writes as intents in batches, and then calls `end` to append the commit or prepare
+    /// entry. Returns that entry's index. The intents are aborted if `end` appends none.
+    ///
+    /// An autocommit statement passes its `writes`, at most one per row, and the `orders` of the first
+    /// ones. A transaction passes none, because they are in its buffer.
     pub async fn write(
         mut self,
         writes: Vec<RowWrite>,
@@ -266,17 +277,11 @@ impl<'a> LargeCommit<'a> {
         if let Some(progress) = self.transaction.filter(|_| !self.spilled.is_empty()) {
             Box::pin(self.stage(progress)).await?;
         }
-        let mut wanted = MemoryRequest { bytes: 0, demand: MemoryDemand::Delete };
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
-            wanted = wanted.plus(Store::memory_for(batch));
-            let state = &*self.instance.borrow();
-            state
-                .disk_space
-                .check(&state.env, &state.replicas, batch)
-                .map_err(LargeCommitError::Failed)?;
+            self.add_demand(batch)?;
         }
-        wait_for_memory(self.instance, wanted, self.interrupt)
+        wait_for_memory(self.instance, self.wanted, self.interrupt)
             .await
             .map_err(LargeCommitError::Failed)?;
         basalt_runtime::sometimes!("transaction: committed in several entries");
@@ -299,6 +304,31 @@ impl<'a> LargeCommit<'a> {
         end(state)
     }
 
+    /// Adds the memory for the intents of `writes` to the demand, and checks the disk space for them.
+    fn add_demand(&mut self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
+        self.wanted = self.wanted.plus(Store::memory_for(writes));
+        let state = &*self.instance.borrow();
+        state
+            .disk_space
+            .check(&state.env, &state.replicas, writes)
+            .map_err(LargeCommitError::Failed)
+    }
+
+    /// Returns up to `limit` of the transaction's writes in memory that follow `last`, which becomes the
+    /// last of them.
+    fn read_buffer(
+        &self,
+        last: &mut Option<RowWrite>,
+        limit: usize,
+    ) -> Result<Vec<RowWrite>, LargeCommitError> {
+        let state = self.instance.borrow();
+        let buffer = self.transaction.and_then(|own| state.transactions.writes_of(own.id));
+        let buffer = buffer.ok_or(LargeCommitError::LeadershipLost)?;
+        let writes = buffer.store().next_writes(last.as_ref(), limit);
+        *last = writes.last().cloned();
+        Ok(writes)
+    }
+
     /// Asserts that this commit may append to the log. Its reads were validated only once, so that
     /// requires the term and the table locks under which they were.
     fn assert_holds_locks(&self, replicas: &Replicas) {
@@ -314,7 +344,7 @@ impl<'a> LargeCommit<'a> {
         );
     }
 
-    /// Appends `writes` and their history as intents, one entry per turn.
+    /// Appends `writes`, or the buffered ones, and their history as intents, one entry per turn.
     async fn log_intents(
         &mut self,
         writes: Vec<RowWrite>,
@@ -323,9 +353,19 @@ impl<'a> LargeCommit<'a> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         let (mut writes, mut orders) = (writes.into_iter(), orders.into_iter());
         let (mut batch, is_transaction) = (VecDeque::new(), self.transaction.is_some());
-        while !writes.as_slice().is_empty() || !batch.is_empty() {
+        let mut last = None;
+        while self.buffered > 0 || !writes.as_slice().is_empty() || !batch.is_empty() {
             self.wait_for_window().await;
             self.next_turn().await?;
+            if batch.is_empty() && writes.as_slice().is_empty() {
+                writes = self.read_buffer(&mut last, entry_rows)?.into_iter();
+                // The writes must be those that were checked.
+                if writes.len() != entry_rows.min(self.buffered) {
+                    let message = "a transaction's writes have changed during its commit";
+                    return Err(LargeCommitError::Failed(SqlError::internal(message)));
+                }
+                self.buffered -= writes.len();
+            }
             if batch.is_empty() {
                 let count = entry_batch_len(writes.as_slice(), entry_rows);
                 batch.extend(writes.by_ref().take(count));
@@ -601,13 +641,13 @@ fn is_cold(state: &State, table: TableId) -> bool {
     state.replicas.shard.as_ref().is_some_and(|shard| shard.store.is_cold(table))
 }
 
-/// Locks the tables of an open transaction, validates it, and returns the lock guard and the
-/// transaction's buffered writes.
-pub async fn lock_and_collect_writes<'a>(
+/// Locks the tables of an open transaction, validates it and its buffered writes, and returns its
+/// commit.
+pub async fn lock_and_validate<'a>(
     instance: &'a InstanceHandle,
     progress: TransactionProgress,
     interrupt: &'a Interrupt,
-) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeCommitError> {
+) -> Result<LargeCommit<'a>, LargeCommitError> {
     instance.borrow_mut().transactions.complete_spills(progress.id);
     wait_until_spilled(instance, progress.id, interrupt).await.map_err(LargeCommitError::Failed)?;
     let tables = instance.borrow().transactions.tables_of(progress.id);
@@ -621,7 +661,8 @@ pub async fn lock_and_collect_writes<'a>(
     };
     may_commit.map_err(LargeCommitError::Failed)?;
     let spilled = {
-        let state = instance.borrow();
+        let state = &mut *instance.borrow_mut();
+        state.transactions.seal_writes(progress.id);
         let read_ahead = state.cold.space.options().read_ahead_blocks;
         let buffered = state.transactions.writes_of(progress.id);
         buffered
@@ -629,24 +670,20 @@ pub async fn lock_and_collect_writes<'a>(
             .ok_or(LargeCommitError::LeadershipLost)?
     };
     (commit.transaction, commit.spilled) = (Some(progress), spilled);
-    let mut writes = Vec::new();
     let mut last = None;
     loop {
         commit.next_turn().await?;
-        let state = instance.borrow();
-        let buffered =
-            state.transactions.writes_of(progress.id).ok_or(LargeCommitError::LeadershipLost)?;
-        let batch = buffered.store().next_writes(last.as_ref(), ROWS_CHECKED_PER_TURN);
-        last = batch.last().cloned();
-        if last.is_none() {
-            break;
+        let batch = commit.read_buffer(&mut last, BUFFERED_ROWS_PER_TURN)?;
+        if batch.is_empty() {
+            return Ok(commit);
         }
+        let state = instance.borrow();
         let shard = state.replicas.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?;
         let checked = state.transactions.check_writes(shard, &batch, progress.id);
         checked.map_err(LargeCommitError::Failed)?;
-        writes.extend(batch);
+        commit.add_demand(&batch)?;
+        commit.buffered += batch.len();
     }
-    Ok((commit, writes))
 }
 
 /// Appends the entry that commits the intents in the store, and returns its index. `receipt` is set

@@ -37,9 +37,7 @@ use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 
 use self::definitions::validate_definitions;
-use self::large_commit::{
-    LargeCommitError, commit_intents, lock_and_collect_writes, prepare_intents,
-};
+use self::large_commit::{LargeCommitError, commit_intents, lock_and_validate, prepare_intents};
 use self::local_commit::commit_barrier_at;
 use self::unsent_writes::UnsentWrites;
 use super::history::needs_several_entries;
@@ -254,10 +252,10 @@ async fn finish_large(
         let primary = state.replicas.own_group();
         prepare_intents(&state.env, &mut state.replicas, id, primary)
     };
-    let ended = match lock_and_collect_writes(instance, request.progress, interrupt).await {
-        Ok((commit, writes)) => {
+    let ended = match lock_and_validate(instance, request.progress, interrupt).await {
+        Ok(commit) => {
             basalt_runtime::sometimes!("transaction: large multi-statement commit");
-            commit.write(writes, Vec::new(), end).await
+            commit.write(Vec::new(), Vec::new(), end).await
         }
         Err(ended) => Err(ended),
     };

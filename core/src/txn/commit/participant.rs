@@ -16,7 +16,7 @@ use basalt_shard::txn::ledger::{PreparedTransaction, TwoPhaseRecord};
 use basalt_shard::txn::receipts::Receipt;
 use basalt_storage::Store;
 
-use super::large_commit::{LargeCommitError, lock_and_collect_writes};
+use super::large_commit::{LargeCommitError, lock_and_validate};
 use super::one_round;
 use super::one_round::{RecoveredOutcome, depends_on_other_rows};
 use crate::errors::outcome_unknown;
@@ -164,8 +164,8 @@ async fn prepare_large(
     primary: GroupId,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let prepared = match lock_and_collect_writes(instance, progress, interrupt).await {
-        Ok((commit, writes)) => commit.prepare(writes, progress.id, primary).await,
+    let prepared = match lock_and_validate(instance, progress, interrupt).await {
+        Ok(commit) => commit.prepare(progress.id, primary).await,
         Err(end) => Err(end),
     };
     match prepared {

@@ -188,7 +188,10 @@ impl Store {
         let (table, from) = after.map_or(start, |write| {
             (write.table, KeyPosition { bucket: write.bucket, after: Some(&write.key[..]) })
         });
-        self.writes_from(table, from).take(limit).collect()
+        // Unlike `collect`, this runs the nested iterators as plain nested loops.
+        let mut page = Vec::new();
+        self.writes_from(table, from).take(limit).for_each(|write| page.push(write));
+        page
     }
 
     fn writes_from(&self, table: TableId, from: KeyPosition<'_>) -> impl Iterator<Item = RowWrite> {
@@ -197,7 +200,7 @@ impl Store {
         rows.map(move |(table, bucket, key, chain)| RowWrite {
             table,
             bucket,
-            key: arena.copy(key.to_key().as_slice()),
+            key: arena.concat(key.parts()),
             row: chain.newest.row.map(|row| arena.copy(row)),
         })
     }
