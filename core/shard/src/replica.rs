@@ -45,6 +45,7 @@ use basalt_runtime::{Completion, Mono, Now, Spawner, WorkKind};
 use basalt_storage::Store;
 use basalt_storage::snapshot::{SnapshotMeta, SnapshotScan};
 use basalt_types::RowWrite;
+use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -52,6 +53,7 @@ use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
+use crate::txn::entry::{COMPRESSION_SINCE, Compressor};
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseRecord};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
@@ -110,6 +112,7 @@ pub struct ShardReplica {
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The tables of these drafts that may have been [filled](ShardReplica::fill).
     filled_tables: BTreeSet<TableId>,
+    compressor: Compressor,
     /// The index of the last schema entry that this replica proposed in its current leader term.
     last_schema_entry: LogIndex,
     /// The index of the last entry in this leader term that gives up frozen buckets.
@@ -332,6 +335,7 @@ impl ShardReplica {
             formats: FormatHistory::new(position.format),
             index_builds: Vec::new(),
             filled_tables: tables_of(&position.drafts),
+            compressor: Compressor::default(),
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
             last_release: LogIndex(0),
@@ -475,7 +479,18 @@ impl ShardReplica {
         writes: &[RowWrite],
         history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let index = self.append(now, ShardEntry::encode_intents(writes, history))?;
+        // Compression postpones the next snapshot. That is harmless only for new rows, whose replay
+        // takes about as long as loading them from a snapshot would.
+        let is_new = |RowWrite { table, bucket, key, row }: &RowWrite| {
+            row.is_some() && self.store.last_commit(*table, *bucket, key).is_none()
+        };
+        let index = if self.format() >= COMPRESSION_SINCE && writes.first().is_some_and(is_new) {
+            let block = WriteBlock::of(writes);
+            let entry = self.compressor.encode_intents(&block, history);
+            self.append_with_size(now, entry, block.size() + history.bytes())?
+        } else {
+            self.append(now, ShardEntry::encode_intents(writes, history))?
+        };
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
         self.intent_changes += history.changes_with(writes);

@@ -273,6 +273,72 @@ fn leader_work(world: &mut World, at: usize, sql: &str, kinds: &[WorkKind]) -> (
 }
 
 #[test]
+fn commit_copies_few_buffered_writes_per_turn() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let insert = "begin; insert into u select generate_series(1, 9000)";
+    world.expect(leader, LONG, &[(insert, "INSERT 0 9000")]);
+    let scanned = |world: &mut World| {
+        world.nodes[leader].instance.as_mut().unwrap().take_work().units(WorkKind::Scan)
+    };
+    scanned(&mut world);
+    world.query(leader, LONG, "commit");
+    let mut most = 0;
+    while !world.is_ready(leader, LONG) {
+        world.step();
+        most = most.max(scanned(&mut world));
+    }
+    assert!(world.received(leader, LONG, "COMMIT"), "{:?}", world.response(leader, LONG));
+    assert!((1..=2_500).contains(&most), "{most} rows in one turn");
+}
+
+#[test]
+fn writes_stay_in_memory_once_their_commit_has_begun() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let spill_from = |world: &mut World, bytes| {
+        super::world::change_limits(world, |limits| limits.spill_from = bytes);
+    };
+    // Only a transaction that has spilled before gets a spill that no write waits for.
+    spill_from(&mut world, 100_000);
+    let update = "begin; update t set v = 2; update t set v = 3 where id = 1";
+    world.expect(leader, LONG, &[(update, "UPDATE 1")]);
+    assert!(world.state(leader, |state| state.transactions.has_spilled_writes()));
+    spill_from(&mut world, 100 << 20);
+    world.expect(
+        leader,
+        LONG,
+        &[("insert into u select generate_series(1, 5000)", "INSERT 0 5000")],
+    );
+    super::world::change_limits(&mut world, |limits| limits.entry_rows = 10);
+    world.query(leader, LONG, "commit");
+    run_to_intents(&mut world, leader, 1);
+    spill_from(&mut world, 1_000);
+    world.run(Duration::from_secs(10));
+    assert!(world.received(leader, LONG, "COMMIT"), "{:?}", world.response(leader, LONG));
+    world.expect(leader, SHORT, &[(SUM, "sum10001"), ("select 'n', count(*) from u", "n5000")]);
+    world.check_stores();
+}
+
+#[test]
+fn only_intents_for_new_rows_are_compressed() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    world.expect(leader, LONG, &[("create table w (id int primary key, pad text)", "CREATE")]);
+    let mut logged_by = |sql: &str, tag: &str| {
+        let of = |state: &State| state.replicas.shard.as_ref().unwrap().group.node().log_bytes();
+        let before = world.state(leader, of);
+        world.expect(leader, LONG, &[(sql, tag)]);
+        world.state(leader, of) - before
+    };
+    let insert = "insert into w select g, repeat('x', 200) from generate_series(1, 3000) g";
+    let inserted = logged_by(insert, "INSERT 0 3000");
+    let updated = logged_by("update w set pad = repeat('y', 200)", "UPDATE 3000");
+    assert!(inserted < 100_000 && updated > 600_000, "{inserted} and {updated} bytes");
+    world.check_stores();
+}
+
+#[test]
 fn rollback_to_savepoint_undoes_writes_and_releases_locks_in_time_slices() {
     let insert = "insert into t select g, 7 from generate_series(5001, 25000) g";
     for distance_from_leader in [0, 1] {

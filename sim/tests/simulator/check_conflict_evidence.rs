@@ -14,7 +14,7 @@ fn named_transaction_must_have_logged_the_key() {
     memcomparable::encode(SqlType::Int4, &Datum::Int4(3), KeyOrder::ASCENDING, &mut key).unwrap();
     let write = RowWrite { table: TableId(1), bucket: BucketId(1), key: key.into(), row: None };
     let (writes, history) = (vec![write], Default::default());
-    log.record(GroupId(1), ShardEntry::Intents { writes, history });
+    log.record(GroupId(1), ShardEntry::Intents { writes, history, is_compressed: false });
     log.record(GroupId(1), ShardEntry::Decision { commit: Some(Timestamp(7)) });
     let confirms = |id, name| {
         log.confirms(&format!("Key (id)=({id}) of relation \"t\" by a transaction that {name}."))

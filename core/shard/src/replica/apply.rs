@@ -10,6 +10,7 @@ use super::{ShardReplica, ShardSnapshotState, UncommittedEntries};
 use crate::feed::FeedChange;
 use crate::txn::ShardEntry;
 use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
+use crate::write_buffer::size_of_write;
 
 impl ShardReplica {
     /// Queues committed entries, in log order, for [`ShardReplica::advance`] to apply.
@@ -268,6 +269,9 @@ impl ShardReplica {
             .unwrap_or_else(|error| panic!("could not decode log entry {}: {error}", entry.index));
         let bytes = match &decoded {
             ShardEntry::Fill { writes, .. } => entry.data.len().max(writes.size()),
+            ShardEntry::Intents { writes, is_compressed: true, .. } => {
+                entry.data.len().max(writes.iter().map(size_of_write).sum())
+            }
             _ => entry.data.len(),
         };
         let rows = self.apply_decoded(entry, decoded);

@@ -32,7 +32,7 @@ use super::ShardReplica;
 use crate::index_build::IndexBuild;
 use crate::schema_change::{FENCED, SchemaChange, ShardDraft, StorageOp};
 use crate::txn::ShardEntry;
-use crate::txn::entry::COMPRESSED_FILLS_SINCE;
+use crate::txn::entry::COMPRESSION_SINCE;
 
 /// The share of the memory for rows, in percent, up to which an index build runs while no log entry
 /// waits for it. The leader is likely to roll back an index that needs more.
@@ -114,11 +114,14 @@ impl ShardReplica {
         writes: &WriteBlock,
     ) -> Result<LogIndex, ProposeError> {
         let timestamp = self.next_stamp(now, writes.len() as u64);
-        let is_compressed = self.format() >= COMPRESSED_FILLS_SINCE;
-        let entry =
-            ShardEntry::Fill { timestamp, transaction, writes: writes.clone(), is_compressed };
+        let entry = if self.format() >= COMPRESSION_SINCE {
+            self.compressor.encode_fill(timestamp, transaction, writes)
+        } else {
+            let writes = writes.clone();
+            ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false }.encode()
+        };
         // The store keeps the uncompressed block until the entry has committed.
-        let index = self.append_with_size(now, entry.encode(), writes.size())?;
+        let index = self.append_with_size(now, entry, writes.size())?;
         self.store_fill(index, timestamp, writes);
         Ok(index)
     }

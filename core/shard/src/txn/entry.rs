@@ -6,7 +6,7 @@
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
 //!                    210 fill · 211 feed · 212 format, which has no fields
 //!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps ·
-//!                    213 compressed fill
+//!                    63 compressed intents · 213 compressed fill
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -19,11 +19,12 @@
 //! prepare intents    transaction, primary participant varint
 //! forwarded timestamp u64, a [`Receipt`], option<writes>, history
 //! fill      timestamp u64, transaction, writes
-//! compressed fill    timestamp u64, transaction, size varint, the writes without their count as
-//!                    bytes in the LZ4 block format
+//! compressed fill    timestamp u64, transaction, compressed writes
+//! compressed intents compressed writes, history
 //! feed      a [`FeedChange`], tag first
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
+//! compressed writes  size varint, the writes without their count as bytes in the LZ4 block format
 //! history   a [`WriteHistory`], or nothing if it is empty
 //! transaction        instance varint, number u64
 //! ```
@@ -54,6 +55,7 @@ const FORWARDED_PREPARE: u8 = 21;
 const STAGED_INTENTS: u8 = 60;
 const DEFERRED_WRITES: u8 = 61;
 const STEPS: u8 = 62;
+const COMPRESSED_INTENTS: u8 = 63;
 const FILL: u8 = 210;
 const FEED: u8 = 211;
 const FORMAT: u8 = 212;
@@ -61,14 +63,16 @@ const COMPRESSED_FILL: u8 = 213;
 
 /// The first format with [`ShardEntry::DeferredWrites`].
 pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
-/// The first format in which a [`ShardEntry::Fill`] can be compressed.
-pub const COMPRESSED_FILLS_SINCE: FormatVersion = FormatVersion(4);
+/// The first format in which a [`ShardEntry::Fill`] or [`ShardEntry::Intents`] can be compressed.
+pub const COMPRESSION_SINCE: FormatVersion = FormatVersion(4);
 /// The first format with [`ShardEntry::Steps`].
 pub const STEPS_SINCE: FormatVersion = FormatVersion(4);
 /// The first format in which a [`ShardEntry::Prepare`] can have a receipt.
 pub const PREPARE_RECEIPTS_SINCE: FormatVersion = FormatVersion(4);
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
+/// The size in bytes up to which a [`Compressor`] keeps its buffer.
+const KEPT_BUFFER_BYTES_MAX: usize = 512 << 10;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +92,8 @@ pub enum ShardEntry {
     Intents {
         writes: Vec<RowWrite>,
         history: WriteHistory,
+        /// Whether the encoding of `writes` is compressed, as in a `Fill`.
+        is_compressed: bool,
     },
     /// Like `Intents`, for rows of cold tables that replicas may flush before the decision.
     StagedIntents {
@@ -192,9 +198,49 @@ fn read_prepare(r: &mut Reader, receipt: Option<Receipt>) -> CodecResult<ShardEn
     Ok(ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history })
 }
 
-fn write_compressed(w: &mut Writer, writes: &WriteBlock) {
-    w.varint(writes.size() as u64);
-    w.bytes(&lz4_flex::block::compress(writes.as_bytes()));
+/// An encoder of compressed entries. LZ4 needs a zeroed buffer of the input's size, and allocating one
+/// for each entry can cost as much as the compression.
+#[derive(Debug, Default)]
+pub struct Compressor {
+    buffer: Vec<u8>,
+}
+
+impl Compressor {
+    /// Encodes a compressed `Fill` entry.
+    pub fn encode_fill(
+        &mut self,
+        timestamp: Timestamp,
+        transaction: TransactionId,
+        writes: &WriteBlock,
+    ) -> Bytes {
+        let mut w = format::begin_format(COMPRESSION_SINCE);
+        w.u8(COMPRESSED_FILL);
+        timestamp.write(&mut w);
+        transaction.write(&mut w);
+        self.write(&mut w, writes);
+        w.into_bytes()
+    }
+
+    /// Encodes a compressed `Intents` entry.
+    pub fn encode_intents(&mut self, writes: &WriteBlock, history: &WriteHistory) -> Bytes {
+        let mut w = format::begin_format(COMPRESSION_SINCE);
+        w.u8(COMPRESSED_INTENTS);
+        self.write(&mut w, writes);
+        with_history(w, history)
+    }
+
+    fn write(&mut self, w: &mut Writer, writes: &WriteBlock) {
+        let needed = lz4_flex::block::get_maximum_output_size(writes.size());
+        if self.buffer.len() < needed {
+            self.buffer = vec![0; needed + needed / 8];
+        }
+        let size = lz4_flex::block::compress_into(writes.as_bytes(), &mut self.buffer);
+        w.varint(writes.size() as u64);
+        w.bytes(&self.buffer[..size.expect("the buffer has the largest size of the output")]);
+        if self.buffer.len() > KEPT_BUFFER_BYTES_MAX {
+            self.buffer = Vec::new();
+        }
+    }
 }
 
 fn read_compressed(r: &mut Reader) -> CodecResult<WriteBlock> {
@@ -365,12 +411,13 @@ impl ShardEntry {
         is_commit
             || is_fill
             || bytes.get(1) == Some(&STEPS) && encoded_steps(bytes).any(Self::adds_rows)
-            || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | STAGED_INTENTS)))
+            || Self::is_intents(bytes)
+            || matches!(bytes.get(1), Some(&(1 | 8 | FORWARDED)))
     }
 
     /// Returns whether an encoded entry, which may be empty, has intents.
     pub fn is_intents(bytes: &[u8]) -> bool {
-        matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS)))
+        matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS | COMPRESSED_INTENTS)))
     }
 
     /// Returns the last commit timestamp of an encoded entry, or `None` if it commits no writes.
@@ -399,7 +446,12 @@ impl ShardEntry {
                 w.bytes(change);
                 w.into_bytes()
             }
-            ShardEntry::Intents { writes, history } => Self::encode_intents(writes, history),
+            ShardEntry::Intents { writes, history, is_compressed: false } => {
+                Self::encode_intents(writes, history)
+            }
+            ShardEntry::Intents { writes, history, is_compressed: true } => {
+                Compressor::default().encode_intents(&WriteBlock::of(writes), history)
+            }
             ShardEntry::StagedIntents { writes, history } => {
                 Self::encode_staged_intents(writes, history)
             }
@@ -428,12 +480,7 @@ impl ShardEntry {
                 with_history(w, history)
             }
             ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true } => {
-                let mut w = format::begin_format(COMPRESSED_FILLS_SINCE);
-                w.u8(COMPRESSED_FILL);
-                timestamp.write(&mut w);
-                transaction.write(&mut w);
-                write_compressed(&mut w, writes);
-                w.into_bytes()
+                Compressor::default().encode_fill(*timestamp, *transaction, writes)
             }
             ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false } => {
                 let mut w = write_header(FILL, writes.size() + 48);
@@ -498,7 +545,12 @@ impl ShardEntry {
             }
             2 => ShardEntry::Schema { version: CatalogVersion(r.varint()?), change: r.bytes()? },
             3 => {
-                ShardEntry::Intents { writes: Wire::read(&mut r)?, history: read_history(&mut r)? }
+                let (writes, history) = (Wire::read(&mut r)?, read_history(&mut r)?);
+                ShardEntry::Intents { writes, history, is_compressed: false }
+            }
+            COMPRESSED_INTENTS if r.format() >= COMPRESSION_SINCE => {
+                let writes = read_compressed(&mut r)?.to_row_writes();
+                ShardEntry::Intents { writes, history: read_history(&mut r)?, is_compressed: true }
             }
             STAGED_INTENTS => ShardEntry::StagedIntents {
                 writes: Wire::read(&mut r)?,
@@ -528,7 +580,7 @@ impl ShardEntry {
                 let writes = Wire::read(&mut r)?;
                 ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false }
             }
-            COMPRESSED_FILL if r.format() >= COMPRESSED_FILLS_SINCE => {
+            COMPRESSED_FILL if r.format() >= COMPRESSION_SINCE => {
                 let (timestamp, transaction) = Wire::read(&mut r)?;
                 let writes = read_compressed(&mut r)?;
                 ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true }
@@ -584,6 +636,23 @@ mod tests {
     }
 
     #[test]
+    fn compressed_intents_are_shorter_and_need_format_4() {
+        let write = |key: u8| RowWrite {
+            table: TableId(9),
+            bucket: BucketId(1),
+            key: vec![key].into(),
+            row: (key != 7).then(|| vec![b' '; 100].into()),
+        };
+        let (writes, history) = ((0..100).map(write).collect(), WriteHistory::default());
+        let entry = ShardEntry::Intents { writes, history, is_compressed: true };
+        let bytes = entry.encode();
+        assert!(bytes.starts_with(&[4, 63]) && bytes.len() < 2_000, "{bytes:?}");
+        assert!(ShardEntry::is_intents(&bytes) && ShardEntry::adds_rows(&bytes));
+        assert_eq!(ShardEntry::decode(bytes.clone()).unwrap(), entry);
+        assert!(ShardEntry::decode([&[3], &bytes[1..]].concat().into()).is_err());
+    }
+
+    #[test]
     fn golden_bytes() {
         let entry = ShardEntry::Write {
             timestamp: Timestamp(0x0102),
@@ -611,7 +680,7 @@ mod tests {
         let staged = ShardEntry::StagedIntents { writes: writes.clone(), history: history.clone() };
         let deferred =
             ShardEntry::DeferredWrites { writes: writes.clone(), history: history.clone() };
-        let intents = ShardEntry::Intents { writes, history };
+        let intents = ShardEntry::Intents { writes, history, is_compressed: false };
         assert_eq!(deferred.encode(), [&[4, 61], &intents.encode()[2..]].concat());
         assert_eq!(ShardEntry::decode(deferred.encode()).unwrap(), deferred);
         assert_eq!(staged.encode(), [&[2, 60], &intents.encode()[2..]].concat());
