@@ -56,6 +56,13 @@ def load(db):
     return LOADED_ROWS
 
 
+def load_with_key(db):
+    db.execute("CREATE TABLE keyed (id int PRIMARY KEY, n int, pad text)")
+    with db.cursor().copy("COPY keyed FROM STDIN") as copy:
+        copy.write("".join(f"{id}\t{id % 1000}\t{'x' * 100}\n" for id in range(LOADED_ROWS)))
+    return LOADED_ROWS
+
+
 def after_load(statement):
     def workload(db):
         db.execute(statement)
@@ -138,6 +145,7 @@ WORKLOADS = {
     "ADD PRIMARY KEY": after_load("ALTER TABLE loaded ADD PRIMARY KEY (id)"),
     "ADD FOREIGN KEY": after_load("ALTER TABLE loaded ADD FOREIGN KEY (n) REFERENCES u"),
     "ADD UNIQUE": after_load("ALTER TABLE loaded ADD UNIQUE (n, id)"),
+    "COPY into a table with a key": load_with_key,
 }
 
 
