@@ -568,10 +568,14 @@ mod tests {
     }
 
     #[test]
-    fn instance_has_no_unit_tests() {
-        for (name, text) in read_sources("core/src") {
-            let lines = unit_tests::attribute_lines(&text).unwrap();
-            assert_eq!(lines, [0; 0], "move the tests of {name} to core/tests/instance/units");
+    fn library_without_a_test_target_has_no_unit_tests() {
+        let parts = "ast backup catalog exec plan planner plpgsql plugin-runtime routine subscriber sysviews";
+        let parts = parts.split(' ').map(|part| format!("core/{part}/src"));
+        for folder in parts.chain(["core/src", "sim/src"].map(String::from)) {
+            for (name, text) in read_sources(&folder) {
+                let lines = unit_tests::attribute_lines(&text).unwrap();
+                assert_eq!(lines, [0; 0], "{folder}: move the tests of {name} to a test package");
+            }
         }
     }
 
