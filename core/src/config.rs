@@ -157,7 +157,8 @@ pub struct ColdLimits {
     pub write_buffer: u64,
     /// The total size of the write buffers from which staged intents are flushed too.
     pub stage_at: u64,
-    /// The size of a transaction's buffered writes to cold tables at which they are spilled to disk.
+    /// The size of a transaction's buffered writes to cold tables at which they are spilled to
+    /// disk.
     pub spill_at: u64,
     /// The size of the rows in memory above which large transactions keep no second copy of any.
     /// The replicas then defer spilled writes, and a rewrite buffers its rows.
@@ -299,8 +300,8 @@ impl Limits {
 
     /// Returns the bytes of log after which a replica set with `data` bytes of rows and indexes
     /// takes a snapshot. It grows with the data to bound write amplification. However, it stays
-    /// within a third of the free memory or an eighth of all memory, whichever is larger. That bounds
-    /// the time of a recovery, and release 0.2 loads the whole log after a rollback.
+    /// within a third of the free memory or an eighth of all memory, whichever is larger. That
+    /// bounds the time of a recovery, and release 0.2 loads the whole log after a rollback.
     pub fn snapshot_interval(&self, data: u64) -> u64 {
         let proportional = u128::from(self.log_before_snapshot) * u128::from(data)
             / u128::from(self.data_before_log_growth.max(1));

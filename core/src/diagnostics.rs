@@ -87,7 +87,8 @@ async fn cluster_files(instance: &InstanceHandle) -> Files {
     files
 }
 
-/// Returns the rows of the expiry view `table` in every database, with the further column `datname`.
+/// Returns the rows of the expiry view `table` in every database, with the further column
+/// `datname`.
 fn expiry_rows(
     state: &State,
     ring: &RingState,

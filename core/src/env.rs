@@ -127,7 +127,8 @@ impl Env {
         }
     }
 
-    /// Returns the deadline for a search for a leader that starts now, and may take several attempts.
+    /// Returns the deadline for a search for a leader that starts now, and may take several
+    /// attempts.
     pub fn leader_search(&self) -> LeaderDeadline {
         LeaderDeadline::new(self.now.mono, self.config.times.leader_wait_timeout)
     }

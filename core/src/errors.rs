@@ -40,7 +40,8 @@ pub fn check_ring_change_size(encoded: &[u8]) -> SqlResult<()> {
         .with_hint("Divide the changes among several transactions."))
 }
 
-/// Returns the error (`57P03`) for a statement that needs a newer catalog than this instance can get.
+/// Returns the error (`57P03`) for a statement that needs a newer catalog than this instance can
+/// get.
 pub fn stale_catalog() -> SqlError {
     SqlError::new(SqlState::CannotConnectNow, "the instance's catalog is not up to date yet")
         .with_hint("Retry when a majority of the instances is up.")

@@ -152,8 +152,8 @@ impl StatementFiber<'_> {
         output.expect("only an interrupt ends a wait early")
     }
 
-    /// Suspends the statement like [`StatementFiber::wait`], but always runs `future` to its end. Use
-    /// it for a future that must clean up, and that checks for interrupts itself.
+    /// Suspends the statement like [`StatementFiber::wait`], but always runs `future` to its end.
+    /// Use it for a future that must clean up, and that checks for interrupts itself.
     pub fn wait_to_end<T>(&self, future: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
         self.assert_unborrowed();
         self.config.hooks.map_or(Ok(()), SuspendHooks::before_wait)?;

@@ -100,8 +100,8 @@ impl Instance {
             .is_some_and(|ring| plugin::http::has_enabled_plugin(&ring.state.catalog.plugins))
     }
 
-    /// Returns the one of the other instances in `clients` that should serve the client of the shared
-    /// port that has sent `startup`, or `None` for this instance.
+    /// Returns the one of the other instances in `clients` that should serve the client of the
+    /// shared port that has sent `startup`, or `None` for this instance.
     pub fn assign_session(
         &self,
         startup: &basalt_pgwire::Startup,
@@ -474,7 +474,8 @@ impl Instance {
     }
 }
 
-/// Executes an operator's `command`, and sends the outcome to `from` under the request ID `request`.
+/// Executes an operator's `command`, and sends the outcome to `from` under the request ID
+/// `request`.
 async fn handle_control(instance: InstanceHandle, from: PeerAddr, request: u64, command: Control) {
     let outcome = match command {
         Control::SetWeight { replicaset, weight } => {

@@ -1,10 +1,11 @@
 //! The cluster parameter `read_only`, under which only subscriptions write.
 //!
-//! An instance refuses its clients' writes once its replica of the ring has the parameter. That alone
-//! would let open transactions and lagging instances commit later. `ALTER SYSTEM` therefore continues
-//! with a schema change that gives every table a new version. The change waits for the transactions
-//! that have written, and afterward a replica set accepts only statements that were planned with a
-//! catalog from after the parameter was set. Schema changes are checked again by the ring leader.
+//! An instance refuses its clients' writes once its replica of the ring has the parameter. That
+//! alone would let open transactions and lagging instances commit later. `ALTER SYSTEM` therefore
+//! continues with a schema change that gives every table a new version. The change waits for the
+//! transactions that have written, and afterward a replica set accepts only statements that were
+//! planned with a catalog from after the parameter was set. Schema changes are checked again by the
+//! ring leader.
 
 use basalt_base::SqlResult;
 use basalt_catalog::ddl::DdlRequest;
@@ -35,8 +36,8 @@ pub fn is_read_only_for(replicas: &Replicas, context: &SessionContext) -> bool {
     replicas.ring.as_ref().is_some_and(|ring| ring.state.is_read_only()) && !is_worker(context)
 }
 
-/// Returns whether `context` is that of a subscription's worker. No client has the process ID 0, and
-/// only a superuser can choose the replication role.
+/// Returns whether `context` is that of a subscription's worker. No client has the process ID 0,
+/// and only a superuser can choose the replication role.
 pub fn is_worker(context: &SessionContext) -> bool {
     context.values.backend_pid == 0 && context.settings.borrow().is_replica_session()
 }

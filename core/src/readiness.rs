@@ -127,7 +127,8 @@ pub async fn sync_with_ring(instance: &InstanceHandle, deadline: Mono) -> Option
 /// [heard of](crate::replicas::catalog_clock::CatalogClock).
 ///
 /// # Errors
-/// `57P03` if a version does not arrive within the leader wait timeout, or the error of `interrupt`.
+/// `57P03` if a version does not arrive within the leader wait timeout, or the error of
+/// `interrupt`.
 pub async fn wait_for_known_catalog(
     instance: &InstanceHandle,
     interrupt: &Interrupt,

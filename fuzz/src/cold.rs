@@ -1,5 +1,5 @@
-//! Fuzzes the file format of cold tables. The first byte selects the meaning of the rest: the payload
-//! of a plain or compressed block, whose checksum is recomputed, or the manifest of a tree.
+//! Fuzzes the file format of cold tables. The first byte selects the meaning of the rest: the
+//! payload of a plain or compressed block, whose checksum is recomputed, or the manifest of a tree.
 
 use basalt_core::base::BucketId;
 use basalt_core::base::codec::{Reader, Writer};
@@ -89,7 +89,8 @@ fn check_manifest(bytes: &[u8]) {
     assert_eq!(encode_manifest(&decode_manifest(&encoded).expect("a valid manifest")), encoded);
 }
 
-/// Returns the input for a block with `count` entries, whose values are `value`, except for a tombstone.
+/// Returns the input for a block with `count` entries, whose values are `value`, except for a
+/// tombstone.
 fn block_seed(count: u8, value: &[u8]) -> Vec<u8> {
     let (mut builder, mut frame) = (BlockBuilder::default(), Vec::new());
     (0..count).for_each(|key| builder.add(&[0, 1, key], (key != 1).then_some(value)));

@@ -187,8 +187,8 @@ impl<P: Platform, M> Inbox<P, M> {
         }
     }
 
-    /// Lets other tasks run after a client's task has queued a full read. Only a turn can pause that
-    /// client, so the task waits for one if many such reads are queued.
+    /// Lets other tasks run after a client's task has queued a full read. Only a turn can pause
+    /// that client, so the task waits for one if many such reads are queued.
     pub async fn yield_after_full_read(&self) {
         self.full_reads.set(self.full_reads.get() + 1);
         if self.full_reads.get() < FULL_READS_PER_TURN {

@@ -1,10 +1,10 @@
 //! Messaging between the instances of one process, through a bounded ring buffer per ordered pair.
 //!
 //! Messages are passed as values, without encoding. Those of one turn for one neighbor form a
-//! *frame*, which takes one slot of the buffer and wakes the neighbor once. The sender also sets its
-//! bit in the neighbor's bitmap, so that a turn examines only the buffers that have mail. If a buffer
-//! is full, the frame keeps growing until the neighbor has made room. The frames also carry the
-//! clients of the [shared port](crate::shared_port), and the traffic of [shared
+//! *frame*, which takes one slot of the buffer and wakes the neighbor once. The sender also sets
+//! its bit in the neighbor's bitmap, so that a turn examines only the buffers that have mail. If a
+//! buffer is full, the frame keeps growing until the neighbor has made room. The frames also carry
+//! the clients of the [shared port](crate::shared_port), and the traffic of [shared
 //! links](crate::shared_links).
 
 use std::collections::BTreeMap;
@@ -21,7 +21,8 @@ use crate::wakeup::Doorbell;
 
 /// The capacity of each ring buffer, in frames.
 const MAILBOX_FRAMES: usize = 64;
-/// The number of items in an unsent frame at which further messages are dropped, as a network might.
+/// The number of items in an unsent frame at which further messages are dropped, as a network
+/// might.
 const FRAME_ITEMS_MAX: usize = 4096;
 /// The size of the encoded messages in an unsent frame at which further ones are dropped.
 const FRAME_BYTES_MAX: usize = 16 << 20;
@@ -177,8 +178,8 @@ impl<M> Neighbors<M> {
         self.all.iter().map(|neighbor| &neighbor.address)
     }
 
-    /// Returns the roster of a process that has just started, in which this instance has the address
-    /// `own`.
+    /// Returns the roster of a process that has just started, in which this instance has the
+    /// address `own`.
     pub fn roster(&self, own: &PeerAddr) -> Roster {
         let mut addresses: Vec<_> = self.addresses().cloned().map(Some).collect();
         addresses.insert(self.own.into(), Some(own.clone()));
@@ -191,7 +192,8 @@ impl<M> Neighbors<M> {
         self.all.iter().map(|neighbor| (neighbor.address.clone(), count(neighbor))).collect()
     }
 
-    /// Tells the neighbors that this instance has `count` clients, apart from those in its mailboxes.
+    /// Tells the neighbors that this instance has `count` clients, apart from those in its
+    /// mailboxes.
     pub fn publish_client_count(&mut self, count: usize) {
         let before = std::mem::replace(&mut self.counted_clients, count);
         if count != before {

@@ -113,8 +113,8 @@ impl PeerAuthenticator {
     }
 
     /// Performs mutual authentication on the inbound connection `reader` and `writer`, and returns
-    /// the authenticated peer with its protocol version. `inbox` supplies the read buffer. Any bytes
-    /// received after the handshake remain in `decoder`.
+    /// the authenticated peer with its protocol version. `inbox` supplies the read buffer. Any
+    /// bytes received after the handshake remain in `decoder`.
     pub async fn respond<P: Platform, M>(
         &self,
         platform: &P,

@@ -4,9 +4,9 @@
 //! that served one or two callers, which are likely to send again immediately, it polls the sockets
 //! for [`Config::spin`] before sleeping, because waking a sleeping core takes longer than such a
 //! caller's round trip. After a turn with more callers it sleeps at once, because sleeping builds a
-//! larger batch. If only one client is active, it polls for longer, because the client's own core goes
-//! to sleep as well and nobody else needs this one. Spinning backs off exponentially if it keeps
-//! finding no work.
+//! larger batch. If only one client is active, it polls for longer, because the client's own core
+//! goes to sleep as well and nobody else needs this one. Spinning backs off exponentially if it
+//! keeps finding no work.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -275,8 +275,8 @@ impl PortSuccession {
     }
 }
 
-/// Listens on `address` as soon as that succeeds. A thread closes its listeners only after the other
-/// instances have learned of its exit.
+/// Listens on `address` as soon as that succeeds. A thread closes its listeners only after the
+/// other instances have learned of its exit.
 async fn listen_once_free<P: Platform>(platform: &P, address: String) -> P::Listener {
     let (endpoint, began) = (Endpoint::Tcp(address.clone()), platform.now().mono);
     let mut has_warned = false;

@@ -10,7 +10,8 @@ const LINE_BYTES_MAX: usize = 1_000;
 
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
-/// Adds `line`, which must contain no secrets or user data, and discards the oldest one if necessary.
+/// Adds `line`, which must contain no secrets or user data, and discards the oldest one if
+/// necessary.
 pub fn record(line: &str) {
     let line = basalt_core::types::text_format::truncate_utf8(line, LINE_BYTES_MAX).to_owned();
     let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);

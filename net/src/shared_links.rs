@@ -8,11 +8,12 @@
 //! ```text
 //!   sender ── mailbox ──► carrier ══ TCP ══► entry ── mailbox ──► recipient
 //! ```
-//! Any [outbound link](crate::outbound) can be shared. Its peer sends the [`Roster`] of its process,
-//! and its owner then makes an [`Offer`] to its group, unless it knows one of a higher [`Rank`].
-//! Links that are outranked and not *dedicated* close, so the group settles on one without an
-//! election. A link is dedicated while it has messages that must not wait for another core, such as
-//! Raft's, or that are large enough to delay those of others. All messages for its peer then use it.
+//! Any [outbound link](crate::outbound) can be shared. Its peer sends the [`Roster`] of its
+//! process, and its owner then makes an [`Offer`] to its group, unless it knows one of a higher
+//! [`Rank`]. Links that are outranked and not *dedicated* close, so the group settles on one
+//! without an election. A link is dedicated while it has messages that must not wait for another
+//! core, such as Raft's, or that are large enough to delay those of others. All messages for its
+//! peer then use it.
 //!
 //! | event | the users of the link |
 //! |---|---|

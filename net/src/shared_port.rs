@@ -11,8 +11,8 @@
 //! ```
 //! The client notices nothing. The receiving instance gets the startup message again, and
 //! authenticates the client itself. A TLS handshake costs as much as dozens of statements, so the
-//! instances take turns at it. They return the socket afterward, because the assignment is even only
-//! if one instance makes it.
+//! instances take turns at it. They return the socket afterward, because the assignment is even
+//! only if one instance makes it.
 //!
 //! The first instance can be expelled while the process keeps running. The next one then takes over
 //! this port and the first HTTP and peer ports, because applications, load balancers, commands and

@@ -17,8 +17,8 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 const ROOT_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Returns the trusted certificates in the PEM `file`. For `None`, they are those in `SSL_CERT_FILE`
-/// or else the system's.
+/// Returns the trusted certificates in the PEM `file`. For `None`, they are those in
+/// `SSL_CERT_FILE` or else the system's.
 ///
 /// # Errors
 /// Fails if the file cannot be read or has no valid certificate.

@@ -83,8 +83,8 @@ pub enum Command {
 
 #[derive(Subcommand, Debug)]
 pub enum DebugCommand {
-    /// Write an archive with the status, system views, configuration, metrics and recent logs of all
-    /// reachable instances. It has no secrets, row values or statement parameters
+    /// Write an archive with the status, system views, configuration, metrics and recent logs of
+    /// all reachable instances. It has no secrets, row values or statement parameters
     Bundle(BundleArguments),
 }
 

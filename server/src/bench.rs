@@ -1,5 +1,5 @@
-//! `basalt bench`: connects the workloads of `basalt-bench` to a URL, with the shell's URL syntax and
-//! TLS modes.
+//! `basalt bench`: connects the workloads of `basalt-bench` to a URL, with the shell's URL syntax
+//! and TLS modes.
 
 use std::io;
 use std::pin::Pin;

@@ -112,8 +112,8 @@ fn request_files(
     }
 }
 
-/// Writes `files` to the subdirectory `directory` of `root`. Fails if a path leads elsewhere, because
-/// the names come from the network.
+/// Writes `files` to the subdirectory `directory` of `root`. Fails if a path leads elsewhere,
+/// because the names come from the network.
 fn write_files(root: &Path, directory: &str, files: &Files) -> Result<()> {
     for (name, text) in files {
         let relative = Path::new(directory).join(name);

@@ -292,8 +292,8 @@ fn available_cores() -> usize {
 /// The environment variable that makes a test build act as the next release.
 const TRIAL_VARIABLE: &str = "BASALT_TRIAL_FORMAT";
 
-/// Returns the formats that this process's instances support. Fails if the trial format is requested
-/// from a build that lacks it.
+/// Returns the formats that this process's instances support. Fails if the trial format is
+/// requested from a build that lacks it.
 fn supported_formats() -> Result<FormatRange> {
     match std::env::var_os(TRIAL_VARIABLE) {
         None => Ok(FormatRange::RELEASE),

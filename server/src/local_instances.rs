@@ -51,7 +51,8 @@ impl Drop for Registration {
     }
 }
 
-/// Returns the secret file of this user's instance at `peer`, or `None` if there is no such instance.
+/// Returns the secret file of this user's instance at `peer`, or `None` if there is no such
+/// instance.
 pub fn secret_file(peer: &HostPort) -> Option<PathBuf> {
     peer.is_loopback().then(|| follow(&directory()?, peer.port))?
 }

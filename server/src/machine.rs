@@ -11,8 +11,8 @@ const MEMORY_STEP: u64 = 64 << 20;
 /// memory also gives an instance this much, as far as it fits.
 const MEMORY_FALLBACK: u64 = 1 << 30;
 
-/// Returns the machine, or the container if that has less memory. Returns `None` if `/proc` does not
-/// tell.
+/// Returns the machine, or the container if that has less memory. Returns `None` if `/proc` does
+/// not tell.
 pub fn detect() -> Option<Machine> {
     detect_below(Path::new("/"))
 }

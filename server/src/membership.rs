@@ -57,7 +57,8 @@ pub fn move_buckets(arguments: MoveArguments) -> Result<ExitCode> {
     send_command(&cluster, Body::Control { request: 1, command })
 }
 
-/// Runs `basalt recover`, which prints or applies a plan for the groups that have lost their quorum.
+/// Runs `basalt recover`, which prints or applies a plan for the groups that have lost their
+/// quorum.
 pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
     send_command(&arguments.cluster, Body::Recover { request: 1, plan: arguments.apply.clone() })
 }

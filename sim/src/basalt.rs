@@ -395,8 +395,9 @@ fn limits(identity: &NodeConfig) -> Limits {
     }
 }
 
-/// Returns the limits of cold tables that are flushed at `flush_at` bytes. They keep the proportions of
-/// the tiny limits from there on. `spill_at` replaces the limit at which transactions spill.
+/// Returns the limits of cold tables that are flushed at `flush_at` bytes. They keep the
+/// proportions of the tiny limits from there on. `spill_at` replaces the limit at which
+/// transactions spill.
 fn cold_limits(flush_at: u64, spill_at: Option<u64>) -> ColdLimits {
     let tiny = ColdLimits::tiny();
     let factor = (flush_at / tiny.flush_at).max(1);

@@ -1,11 +1,11 @@
-//! Replacements for the C library's clock and randomness, which the executable exports to the plugin
-//! libraries that it loads. See [`ambient`].
+//! Replacements for the C library's clock and randomness, which the executable exports to the
+//! plugin libraries that it loads. See [`ambient`].
 //!
 //! A plugin has its own copy of the standard library, which seeds every `HashMap` with `getrandom`
 //! and reads the time with `clock_gettime`. A plugin or any of its dependencies may use either, and
 //! its failures could then not be replayed. The dynamic linker is the only place to intercept those
-//! calls, which takes `unsafe` functions with the C signatures. They are in the executable alone, so
-//! the server and the users of the simulator's library never contain them.
+//! calls, which takes `unsafe` functions with the C signatures. They are in the executable alone,
+//! so the server and the users of the simulator's library never contain them.
 
 #![allow(unsafe_code, reason = "functions of libc are replaced")]
 

@@ -2,14 +2,16 @@
 //!
 //! A seed goes through these stages:
 //!
-//! 1. [`generator`] draws [`feature`]s, and then a plan: the topology, limits, clients and [`faults`].
+//! 1. [`generator`] draws [`feature`]s, and then a plan: the topology, limits, clients and
+//!    [`faults`].
 //! 2. [`world`] executes the plan in simulated time. Each machine has a [`disk`] and a [`clock`], a
 //!    [`network`] connects the machines, and the clients ([`workload`]) use the real wire protocol.
 //! 3. [`check`] monitors the run and then verifies its history. The [`oracle`] verifies the replies
 //!    to generated SQL.
 //! 4. [`run`] combines these into a verdict and a trace hash, which are the same on any machine.
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
-//!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
+//!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a
+//!    failure.
 //!
 //! [`comparison`] runs generated SQL without faults, and compares the replies with PostgreSQL's.
 //! [`scale`] runs one fixed scenario on thousands of instances, with a much lighter host.

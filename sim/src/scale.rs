@@ -2,9 +2,9 @@
 //! center.
 //!
 //! The ordinary simulator models every link and checks every turn, which limits it to about ten
-//! instances. This scenario runs the same instances on a [lighter host](crate::light_cluster), and checks only
-//! progress and that no acknowledged write is lost. [`tpcc`] counts the cost of a transaction
-//! there.
+//! instances. This scenario runs the same instances on a [lighter host](crate::light_cluster), and
+//! checks only progress and that no acknowledged write is lost. [`tpcc`] counts the cost of a
+//! transaction there.
 
 use basalt_core::base::TierBuckets;
 use basalt_core::runtime::Rng;

@@ -1,7 +1,8 @@
 //! Tests of the repository as a whole.
 //!
 //! `tidy` checks the sources for rules that the compiler cannot enforce, `formats` compares the
-//! codecs with those of each release, and [`fuzz_regression`] runs the fuzz targets over their corpus.
+//! codecs with those of each release, and [`fuzz_regression`] runs the fuzz targets over their
+//! corpus.
 
 #[cfg(test)]
 mod formats;

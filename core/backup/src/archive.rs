@@ -320,8 +320,8 @@ fn damaged(name: &str, problem: &str) -> SqlError {
     SqlError::new(SqlState::DataCorrupted, format!("backup object \"{name}\" {problem}"))
 }
 
-/// Returns whether `store` refuses to create an object that exists, which keeps two jobs from writing
-/// to the same backup. It writes and deletes an object with `unique` in its name.
+/// Returns whether `store` refuses to create an object that exists, which keeps two jobs from
+/// writing to the same backup. It writes and deletes an object with `unique` in its name.
 pub async fn has_conditional_writes(store: &mut impl ObjectStore, unique: &str) -> SqlResult<bool> {
     let name = format!("probe-{unique}");
     store.create(&name, Bytes::from_static(MAGIC)).await?;

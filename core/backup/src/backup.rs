@@ -14,8 +14,8 @@ use crate::environment::{Failures, ObjectStore, Progress, call, overtaken};
 use crate::protocol::{Batch, Boundary, CopyAssignment, Description, Place, Request};
 use crate::tasks::{StoredChanges, StreamPosition, Task, Work, Workers};
 
-/// The size in bytes above which a job's last data object is followed by an empty one, because every
-/// later job reads the last object of each backup.
+/// The size in bytes above which a job's last data object is followed by an empty one, because
+/// every later job reads the last object of each backup.
 const LAST_OBJECT_BYTES_MAX: u64 = 16 << 10;
 /// The pause before a continuous backup that has caught up asks for more.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -155,8 +155,8 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         Ok(Backup { recipients, ..backup })
     }
 
-    /// Extends `backup` to the stamp `began` or, in continuous mode, forever. `replaced` are the older
-    /// backups that still have slots.
+    /// Extends `backup` to the stamp `began` or, in continuous mode, forever. `replaced` are the
+    /// older backups that still have slots.
     async fn write(
         &mut self,
         backup: &mut Backup,
@@ -282,13 +282,15 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         if row_files.is_empty() {
             return Ok(());
         }
-        // The files and the cursor that follows them are stored together, so no key is copied twice.
+        // The files and the cursor that follows them are stored together, so no key is copied
+        // twice.
         let segment = Segment { batches: Vec::new(), last: position.last.clone(), row_files };
         backup.append(self.store, &segment).await
     }
 
-    /// Returns the `result` of reading the stream of `backup`. Fails with `40001` instead if its slot
-    /// is ahead because another job has extended it, so that the slot is not mistaken for a lost one.
+    /// Returns the `result` of reading the stream of `backup`. Fails with `40001` instead if its
+    /// slot is ahead because another job has extended it, so that the slot is not mistaken for a
+    /// lost one.
     async fn unless_overtaken<T>(&mut self, backup: &Backup, result: SqlResult<T>) -> SqlResult<T> {
         let next = backup.next_object();
         if result.as_ref().is_err_and(is_slot_gone) && self.store.get(&next).await?.is_some() {

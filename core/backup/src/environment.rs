@@ -55,8 +55,8 @@ pub trait Cipher {
     /// objects are not encrypted.
     fn recipients(&self) -> &[String];
 
-    /// Returns a file with `object` for the recipients, and with `summary` for every reader. The job
-    /// that writes the backup can decrypt it.
+    /// Returns a file with `object` for the recipients, and with `summary` for every reader. The
+    /// job that writes the backup can decrypt it.
     fn encrypt(&self, object: &[u8], summary: &[u8]) -> Bytes;
 
     /// Returns the readable contents of `file`, or `None` if it is damaged.

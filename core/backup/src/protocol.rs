@@ -1,8 +1,8 @@
 //! The requests with which a client reads a cluster's stream, or applies it to another cluster.
 //!
-//! A request is the argument of the SQL function `basalt_replicate`, and the response is its result.
-//! The protocol therefore uses the authentication and encryption of an ordinary connection. A
-//! request that has failed, or whose response was lost, can be repeated on any instance.
+//! A request is the argument of the SQL function `basalt_replicate`, and the response is its
+//! result. The protocol therefore uses the authentication and encryption of an ordinary connection.
+//! A request that has failed, or whose response was lost, can be repeated on any instance.
 
 use std::collections::BTreeMap;
 
@@ -67,11 +67,11 @@ pub enum Request {
 /// A step of the restore of one database, into a cluster that may be in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseRequest {
-    /// Returns the [`RestoredDatabase`] called `name`, or `None` if there is no such database. Fails
-    /// with `42P04` if it is not being restored.
+    /// Returns the [`RestoredDatabase`] called `name`, or `None` if there is no such database.
+    /// Fails with `42P04` if it is not being restored.
     Find { name: String },
-    /// Returns the tables that a batch truncates or rewrites up to `until`, or `None` if it does not
-    /// change the catalog.
+    /// Returns the tables that a batch truncates or rewrites up to `until`, or `None` if it does
+    /// not change the catalog.
     Survey { changes: Bytes, until: Timestamp },
     /// Creates the database with empty tables, closed to clients. Fails with `40001` if it exists.
     Create(Box<NewDatabase>),
@@ -92,8 +92,8 @@ pub struct NewDatabase {
     pub name: String,
     /// The last batch that changes the catalog.
     pub changes: Bytes,
-    /// The last batch that truncates or rewrites each table, if any, as the number of its object and
-    /// its index there.
+    /// The last batch that truncates or rewrites each table, if any, as the number of its object
+    /// and its index there.
     pub emptied: BTreeMap<TableId, (u64, u32)>,
     /// Whether to check only that the database can be created.
     pub is_trial: bool,
@@ -161,8 +161,8 @@ impl Wire for Order {
 pub struct Read {
     pub slot: String,
     pub from: Start,
-    /// The number of batches without a [`Boundary`] that the client has received since `from`. After
-    /// an error, the client must discard them and start again with 0.
+    /// The number of batches without a [`Boundary`] that the client has received since `from`.
+    /// After an error, the client must discard them and start again with 0.
     pub part: u32,
     /// The stamp up to which the slot may forget transactions.
     pub confirmed: Timestamp,
@@ -182,8 +182,8 @@ pub enum Copier {
     Cluster { finished: Vec<Bytes> },
 }
 
-/// One replica set's part of the changes in a batch. The shares of a batch change different rows, and
-/// must take effect together.
+/// One replica set's part of the changes in a batch. The shares of a batch change different rows,
+/// and must take effect together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     /// The number of the replica set, which rarely differs between batches.
@@ -215,8 +215,8 @@ pub struct CopiedBatch {
     pub is_last: bool,
 }
 
-/// The arguments of [`Request::Load`]. The loads between two [`Apply`] requests can run concurrently
-/// and be repeated.
+/// The arguments of [`Request::Load`]. The loads between two [`Apply`] requests can run
+/// concurrently and be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
     pub point: RestorePoint,

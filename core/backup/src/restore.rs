@@ -39,9 +39,9 @@ pub struct Selection {
 /// Restores a backup, or resumes doing so, and returns the point that the cluster has reached.
 ///
 /// # Errors
-/// `55000` if the cluster is not empty or no backup matches, `42P04` if the selected database exists,
-/// `42704` if one of its roles does not, and `XX001` if the backup is damaged. The cluster is then
-/// unchanged. After any other error, running the job again resumes it.
+/// `55000` if the cluster is not empty or no backup matches, `42P04` if the selected database
+/// exists, `42704` if one of its roles does not, and `XX001` if the backup is damaged. The cluster
+/// is then unchanged. After any other error, running the job again resumes it.
 pub async fn restore<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,

@@ -298,7 +298,8 @@ impl Reader {
         Reader { format: nested_format(self.format), ..Reader::new(bytes, subject) }
     }
 
-    /// Returns a reader that applies `relocation` to the IDs of relations and roles, and to strings.
+    /// Returns a reader that applies `relocation` to the IDs of relations and roles, and to
+    /// strings.
     pub fn with_relocation(self, relocation: Arc<dyn Relocation>) -> Reader {
         Reader { relocation: Some(relocation), ..self }
     }

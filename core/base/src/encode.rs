@@ -7,8 +7,8 @@
 //! wire_struct!(Tier { name, replication_factor });      // the name, then the factor as a varint
 //! ```
 //!
-//! Enums are encoded as a tag byte followed by the variant's fields. The lists define the format, so
-//! a field or variant that is added after a release must be marked `#[since(n)]` with the
+//! Enums are encoded as a tag byte followed by the variant's fields. The lists define the format,
+//! so a field or variant that is added after a release must be marked `#[since(n)]` with the
 //! [format](crate::format) that introduces it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

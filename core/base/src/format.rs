@@ -120,8 +120,8 @@ pub enum FormatMismatch {
     Retired,
 }
 
-/// Appends a frame with the fields that `write` encodes to `buffer`, and returns the buffer. `write`
-/// is called again if the fields need a newer format than the base format.
+/// Appends a frame with the fields that `write` encodes to `buffer`, and returns the buffer.
+/// `write` is called again if the fields need a newer format than the base format.
 #[inline]
 pub fn append_frame(buffer: Vec<u8>, write: impl Fn(&mut Writer)) -> Vec<u8> {
     let start = buffer.len();

@@ -11,7 +11,8 @@ pub struct FormatVersion(pub u8);
 impl FormatVersion {
     /// The format of release 0.1, of which only backups can be read.
     pub const RELEASE_0_1: FormatVersion = FormatVersion(1);
-    /// The format of every field and variant without `#[since(n)]`. No cluster can have an older one.
+    /// The format of every field and variant without `#[since(n)]`. No cluster can have an older
+    /// one.
     pub const BASE: FormatVersion = FormatVersion(2);
     /// The format of the previous release, from which this one can upgrade a running cluster.
     pub const PREVIOUS: FormatVersion = FormatVersion(3);

@@ -106,8 +106,8 @@ impl InstanceId {
     /// The bit that distinguishes a witness from the arbiter that hosts it.
     const WITNESS_BIT: u64 = 1 << 32;
 
-    /// Returns the Raft id under which this instance is a witness in other replica sets. The role is
-    /// part of the id, so that every member learns it from the group's own log.
+    /// Returns the Raft id under which this instance is a witness in other replica sets. The role
+    /// is part of the id, so that every member learns it from the group's own log.
     pub fn as_witness(self) -> InstanceId {
         InstanceId(self.0 | Self::WITNESS_BIT)
     }

@@ -19,8 +19,8 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// An upper bound on the total size in bytes of the keys and rows in one Raft log entry, which is
 /// replicated in one message. A statement or transaction that writes more uses several entries.
 pub const WRITE_BYTES_MAX: usize = 32 << 20;
-/// The maximum size in bytes of a statement or plan fragment, with its parameters, when it is sent to
-/// another instance (54000).
+/// The maximum size in bytes of a statement or plan fragment, with its parameters, when it is sent
+/// to another instance (54000).
 pub const FORWARDED_BYTES_MAX: usize = 48 << 20;
 /// The maximum number of elements in an array (54000).
 pub const ARRAY_ELEMENTS_MAX: usize = 1 << 20;

@@ -42,8 +42,8 @@ pub struct TransactionProgress {
     /// snapshot when it first serves this transaction, and leaves it once this is `None`.
     pub snapshot_holder: Option<TransactionId>,
     pub snapshot: SnapshotRef,
-    /// Whether the transaction only reads and was promised the snapshot of its first query, which the
-    /// leader must therefore not refresh. Since format 4.
+    /// Whether the transaction only reads and was promised the snapshot of its first query, which
+    /// the leader must therefore not refresh. Since format 4.
     pub keeps_snapshot: bool,
 }
 

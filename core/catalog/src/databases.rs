@@ -1,7 +1,8 @@
 //! The databases of a cluster (PostgreSQL manual, "Managing Databases").
 //!
 //! Databases share the roles and the replica sets, and nothing else. The IDs of tables and indexes
-//! are unique in the cluster, so storage, replication and rebalancing need not know about databases.
+//! are unique in the cluster, so storage, replication and rebalancing need not know about
+//! databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -150,8 +151,8 @@ pub struct Databases {
     by_id: Arc<BTreeMap<DatabaseId, Database>>,
     /// The database of each table and index table, unless that is the default database.
     locations: imbl::OrdMap<TableId, DatabaseId>,
-    /// The table [`TableId::IMPORT_PROGRESS`], which is in no database. It exists once the cluster has
-    /// [imported](crate::ddl::import) a catalog.
+    /// The table [`TableId::IMPORT_PROGRESS`], which is in no database. It exists once the cluster
+    /// has [imported](crate::ddl::import) a catalog.
     pub(crate) import_progress: Option<TableRef>,
 }
 
@@ -261,7 +262,8 @@ impl Databases {
         self.by_id.values().map(|database| database.objects.tables.len()).sum()
     }
 
-    /// Iterates over the relations of all databases that replica sets store, including index tables.
+    /// Iterates over the relations of all databases that replica sets store, including index
+    /// tables.
     pub fn stored_tables(&self) -> impl Iterator<Item = &TableRef> {
         let tables = self.by_id.values().flat_map(|database| database.objects.tables.stored());
         tables.chain(&self.import_progress)

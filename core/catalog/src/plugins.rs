@@ -2,7 +2,8 @@
 //!
 //! Plugins are catalog objects, so a change of a plugin commits in the same ring entry as the
 //! schema changes of its migrations. Every instance starts and stops services to match. A plugin
-//! belongs to one database, but its name is unique in the cluster, like those of its role and routes.
+//! belongs to one database, but its name is unique in the cluster, like those of its role and
+//! routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

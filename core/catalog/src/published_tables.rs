@@ -30,7 +30,8 @@ pub struct Coverage<'a> {
 }
 
 impl Coverage<'_> {
-    /// Returns the positions in `table` of the columns that are sent, in the order in which they are.
+    /// Returns the positions in `table` of the columns that are sent, in the order in which they
+    /// are.
     pub fn columns(&self) -> Vec<ColumnIndex> {
         let listed = self.entry.positions(self.published_as);
         let sent = (0..).zip(&self.published_as.columns).filter(|(at, column)| {
@@ -63,8 +64,8 @@ impl Coverage<'_> {
 }
 
 impl Catalog {
-    /// Returns how `publication` covers `table`, or `None` if it does not. A partition is covered with
-    /// its ancestors, and a partitioned table itself only with `publish_via_partition_root`.
+    /// Returns how `publication` covers `table`, or `None` if it does not. A partition is covered
+    /// with its ancestors, and a partitioned table itself only with `publish_via_partition_root`.
     pub fn coverage<'a>(
         &'a self,
         publication: &'a PublicationDef,

@@ -546,7 +546,8 @@ impl Activity {
         from_blocks.chain(from_statements).chain(from_table_locks).collect()
     }
 
-    /// Returns each table lock once. A lock counts as awaited until every replica set has granted it.
+    /// Returns each table lock once. A lock counts as awaited until every replica set has granted
+    /// it.
     pub fn distinct_table_locks(&self) -> Vec<TableLockStatus> {
         let mut distinct: BTreeMap<_, TableLockStatus> = BTreeMap::new();
         for lock in &self.table_locks {

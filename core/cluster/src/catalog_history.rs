@@ -52,8 +52,8 @@ impl CatalogChange {
         }
     }
 
-    /// Returns a change that stands for discarded ones, which concerned no rows and led to `result`.
-    /// It is to be applied to `result` itself.
+    /// Returns a change that stands for discarded ones, which concerned no rows and led to
+    /// `result`. It is to be applied to `result` itself.
     pub fn discarded(result: &Catalog) -> CatalogChange {
         let (version, next_oid) = (result.version, result.next_oid);
         let (stamp, transaction, scope, changes, statements) = Default::default();
@@ -65,7 +65,8 @@ impl CatalogChange {
         self.changes.iter().flat_map(ResolvedChange::ops)
     }
 
-    /// Returns whether the transaction has made only schema changes, all of which `is_match` accepts.
+    /// Returns whether the transaction has made only schema changes, all of which `is_match`
+    /// accepts.
     pub fn has_only(&self, is_match: impl Fn(&SchemaOp) -> bool) -> bool {
         !self.changes.is_empty()
             && self.changes.iter().all(|change| matches!(change, ResolvedChange::Schema(_)))

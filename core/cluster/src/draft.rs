@@ -4,9 +4,9 @@
 //! applying them to the committed one. Only the transaction's own statements see that catalog.
 //!
 //! When another transaction commits a change, the draft is *rebased*: each step's request is
-//! resolved again on the new catalog, with the same OIDs and version, and must give the same result.
-//! The ring leader does the same before it commits the draft. Every rule of DDL, such as unique
-//! names and dependencies, thus also holds between concurrent transactions.
+//! resolved again on the new catalog, with the same OIDs and version, and must give the same
+//! result. The ring leader does the same before it commits the draft. Every rule of DDL, such as
+//! unique names and dependencies, thus also holds between concurrent transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -456,8 +456,8 @@ impl Draft {
         }
     }
 
-    /// Returns the storage of `table`, which must be [private](Draft::private_since). The draft cannot
-    /// commit until [`Draft::end_load`], unless that storage is rolled back.
+    /// Returns the storage of `table`, which must be [private](Draft::private_since). The draft
+    /// cannot commit until [`Draft::end_load`], unless that storage is rolled back.
     pub fn begin_load(&mut self, table: TableId) -> TableId {
         let since = self.private_since[&table];
         self.incomplete_load = Some(self.incomplete_load.map_or(since, |other| other.min(since)));
@@ -488,8 +488,8 @@ impl Draft {
         self.state.resolve(change, self.oids.start, CatalogVersion(self.versions.start))
     }
 
-    /// Marks the OIDs and the version of `resolution` as used. A change that fails can leave rows in
-    /// its private storage, so no later change may get the same IDs.
+    /// Marks the OIDs and the version of `resolution` as used. A change that fails can leave rows
+    /// in its private storage, so no later change may get the same IDs.
     pub fn consume(&mut self, Resolution { step, oids, .. }: &Resolution) {
         (self.oids.start, self.versions.start) = (step.first_oid + oids, step.version.0 + 1);
         let is_reserved = self.oids.start <= self.oids.end && step.version.0 < self.versions.end;

@@ -183,8 +183,8 @@ impl DraftRegistry {
         self.open.insert(transaction, open);
     }
 
-    /// Records a commit decision, and returns the new catalog version. It is above `catalog`, and at
-    /// least the version of every definition in the commit.
+    /// Records a commit decision, and returns the new catalog version. It is above `catalog`, and
+    /// at least the version of every definition in the commit.
     pub(crate) fn commit(
         &mut self,
         commit: &DraftCommit,

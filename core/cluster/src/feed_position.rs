@@ -13,9 +13,9 @@
 //! The gaps are needed because several clients acknowledge a message by its position plus one, even
 //! within a transaction. A group is sent again unless a position after its commit was confirmed.
 //!
-//! Consumers keep the change with the highest position for each key. A transaction's stamp therefore
-//! exceeds the clocks of its replica sets by enough to [leave room](room_for) for its changes, which
-//! thus follow the commits of all earlier changes of their keys.
+//! Consumers keep the change with the highest position for each key. A transaction's stamp
+//! therefore exceeds the clocks of its replica sets by enough to [leave room](room_for) for its
+//! changes, which thus follow the commits of all earlier changes of their keys.
 
 use basalt_base::Timestamp;
 use basalt_runtime::Wall;
@@ -59,7 +59,8 @@ impl Position {
         Position(Position::of_group(stamp).0 + GROUP_BITS + 1)
     }
 
-    /// Returns the position of the first of a transaction's `changes`, in the group that starts here.
+    /// Returns the position of the first of a transaction's `changes`, in the group that starts
+    /// here.
     pub fn first_of(self, changes: u64) -> Position {
         Position(self.0.saturating_sub(changes.saturating_mul(CHANGE_STRIDE)))
     }

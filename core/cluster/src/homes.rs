@@ -9,9 +9,9 @@
 //!   bucket   1 … 64 │ 65 … 128 │ …                          … 3000
 //!            home   │ home     │ …          sharded tables use all buckets
 //! ```
-//! The [governor](crate::governor) gives all buckets of a home the same owner. To spread the database,
-//! it moves some of them like any others, so no row is hashed again. Placement remains a hint: a
-//! home that has several owners is slower, but no statement depends on it for its result.
+//! The [governor](crate::governor) gives all buckets of a home the same owner. To spread the
+//! database, it moves some of them like any others, so no row is hashed again. Placement remains a
+//! hint: a home that has several owners is slower, but no statement depends on it for its result.
 //!
 //! Citus's schema-based sharding and YugabyteDB's colocated databases have the same purpose.
 

@@ -37,7 +37,8 @@ pub const AUTO_OFFLINE_TIMEOUT: &str = "governor_auto_offline_timeout";
 pub const BALANCE_LEADERS_PERIOD: &str = "governor_balance_leaders_period";
 /// The accesses per second below which a replica set does not count as overloaded.
 pub const BALANCE_LOAD_MIN: &str = "governor_balance_load_min";
-/// The number of seconds over which the load of replica sets is compared. 0 disables load balancing.
+/// The number of seconds over which the load of replica sets is compared. 0 disables load
+/// balancing.
 pub const BALANCE_LOAD_PERIOD: &str = "governor_balance_load_period";
 /// The maximum number of buckets that one rebalancing step moves to another replica set.
 pub const BUCKETS_AT_ONCE: &str = "governor_buckets_at_once";

@@ -1,4 +1,5 @@
-//! The activity of logical replication, the data source of `pg_stat_subscription` and related views.
+//! The activity of logical replication, the data source of `pg_stat_subscription` and related
+//! views.
 //!
 //! Times are in microseconds since 2000-01-01 UTC. A time or position of 0 is unknown.
 

@@ -41,8 +41,8 @@ use crate::topology::{
 };
 use crate::{parameters, tiers};
 
-/// The first format in which the ring leader [checks](crate::governor::check_removal) a removal, and
-/// in which a drain can be canceled.
+/// The first format in which the ring leader [checks](crate::governor::check_removal) a removal,
+/// and in which a drain can be canceled.
 pub const CHECKED_REMOVAL_FORMAT: FormatVersion = FormatVersion(4);
 
 /// The result of applying a ring entry that was not rejected.
@@ -520,8 +520,8 @@ impl RingState {
         Ok(done_if(has_changed))
     }
 
-    /// Lists `set` as storing a copy of the global tables. A delayed duplicate of the entry can list
-    /// a copy that was dropped since, in which case the governor removes it again.
+    /// Lists `set` as storing a copy of the global tables. A delayed duplicate of the entry can
+    /// list a copy that was dropped since, in which case the governor removes it again.
     fn add_global_copy(&mut self, set: GroupId) -> Applied {
         let is_new = !self.global_copies.contains(&set) && self.members(set).next().is_some();
         self.global_copies.extend(is_new.then_some(set));
@@ -935,8 +935,8 @@ impl RingState {
         Ok(done_if(self.config.get(&config_key) != before.as_ref()))
     }
 
-    /// Fails with `40001` if an upgrade beyond `newest` was finalized after an instance that supports
-    /// only that format had sent its request.
+    /// Fails with `40001` if an upgrade beyond `newest` was finalized after an instance that
+    /// supports only that format had sent its request.
     fn check_member_format(&self, newest: FormatVersion) -> SqlResult<()> {
         match self.format() {
             format if newest < format => Err(conflict(format!("the cluster uses format {format}"))),

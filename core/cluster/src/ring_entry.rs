@@ -104,7 +104,8 @@ pub enum RingEntry {
         state: ReplicasetState,
         weight: u32,
     },
-    /// Changes the share of its tier's buckets that a ready replica set gets, and cancels its drain.
+    /// Changes the share of its tier's buckets that a ready replica set gets, and cancels its
+    /// drain.
     SetReplicasetWeight {
         id: GroupId,
         weight: u32,

@@ -53,7 +53,8 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Returns the number of seconds by which the slot is behind `now`, or 0 if it is not in service.
+    /// Returns the number of seconds by which the slot is behind `now`, or 0 if it is not in
+    /// service.
     pub fn lag_seconds(&self, now: Wall) -> u64 {
         if self.is_lost || self.confirmed == Timestamp(0) {
             0
@@ -174,7 +175,8 @@ impl SlotRegistry {
             .with_hint("Wait until pg_is_in_recovery() returns false."))
     }
 
-    /// Applies `entry`, which is at `index`, while the cluster has `catalog`, and returns whether it changed anything.
+    /// Applies `entry`, which is at `index`, while the cluster has `catalog`, and returns whether
+    /// it changed anything.
     pub(crate) fn apply(
         &mut self,
         index: LogIndex,
@@ -323,8 +325,8 @@ impl SlotRegistry {
         }
     }
 
-    /// Records that the transaction with `stamp` has changed the catalog. Calls `change` only if a slot
-    /// needs it.
+    /// Records that the transaction with `stamp` has changed the catalog. Calls `change` only if a
+    /// slot needs it.
     pub(crate) fn record_catalog_change(
         &mut self,
         stamp: Timestamp,

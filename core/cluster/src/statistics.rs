@@ -15,7 +15,8 @@ use basalt_base::{BucketId, DatabaseId, TableId, UserId, Wire, wire_struct};
 
 /// The maximum number of statements that one instance tracks, which is `pg_stat_statements.max`.
 pub const STATEMENTS_MAX: usize = 5_000;
-/// The maximum number of statements in a merged report. Those with the least total time are omitted.
+/// The maximum number of statements in a merged report. Those with the least total time are
+/// omitted.
 const MERGED_STATEMENTS_MAX: usize = 2 * STATEMENTS_MAX;
 
 /// The statistics of one instance, or the merged statistics of several.

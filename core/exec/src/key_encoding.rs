@@ -133,8 +133,8 @@ pub fn bucket<'v>(
     }
 }
 
-/// Returns whether `row` can conflict with another in the unique `index`. It cannot if it is outside
-/// a partial index, or if a key column is NULL and NULLs are distinct.
+/// Returns whether `row` can conflict with another in the unique `index`. It cannot if it is
+/// outside a partial index, or if a key column is NULL and NULLs are distinct.
 pub fn has_unique_key(index: &IndexDef, row: &[Datum]) -> bool {
     let value = |column: ColumnIndex| &row[usize::from(column)];
     let has_null = || index.declared_columns().iter().any(|key| value(key.column).is_null());

@@ -383,8 +383,8 @@ impl<'p> Execution<'p> {
         self.writes.as_mut().map_or(Vec::new(), |writes| std::mem::take(&mut writes.routed_tables))
     }
 
-    /// Returns whether the statement is blocked on temporary file I/O or on the rows of a motion, and
-    /// clears that flag. The completion wakes the task that last called [`Execution::advance`].
+    /// Returns whether the statement is blocked on temporary file I/O or on the rows of a motion,
+    /// and clears that flag. The completion wakes the task that last called [`Execution::advance`].
     pub fn waits_for_disk(&self) -> bool {
         self.memory.take_disk_wait()
     }

@@ -12,8 +12,8 @@ use crate::spill::spool::{Spool, SpoolSpace};
 
 /// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
-/// The ratios of an account's limit and of its budget's free memory to [`Memory::buffer_bytes`], and
-/// the size in bytes below which a lack of free memory does not shrink that.
+/// The ratios of an account's limit and of its budget's free memory to [`Memory::buffer_bytes`],
+/// and the size in bytes below which a lack of free memory does not shrink that.
 const BUFFERS_PER_LIMIT: usize = 8;
 const BUFFERS_PER_FREE: usize = 6;
 const BUFFER_BYTES_MIN: usize = 256 << 10;
@@ -195,8 +195,8 @@ impl Memory {
         done
     }
 
-    /// Records that the statement is blocked on temporary file I/O or on the rows of a motion, whose
-    /// arrival wakes its task.
+    /// Records that the statement is blocked on temporary file I/O or on the rows of a motion,
+    /// whose arrival wakes its task.
     pub fn wait_for_disk(&self) {
         self.waits_for_disk.set(true);
     }

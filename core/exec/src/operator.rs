@@ -92,8 +92,8 @@ impl BatchSize {
         self.rows = rows.min(self.rows_max);
     }
 
-    /// Sizes the next batch of a filtered scan so that it finds the missing rows if the filter keeps
-    /// its rate. The scan's total grows by a quarter at least, and at most fourfold.
+    /// Sizes the next batch of a filtered scan so that it finds the missing rows if the filter
+    /// keeps its rate. The scan's total grows by a quarter at least, and at most fourfold.
     pub fn extrapolate(&mut self, progress: FilterProgress, context: &ExecContext<'_>) {
         let FilterProgress { wanted, examined, found } = progress;
         if found >= wanted {
@@ -159,7 +159,8 @@ pub fn left_rows_for(count: usize, left: &Physical, joined_rows: f64) -> usize {
 /// A row of decoded values.
 pub type Row = Vec<Datum>;
 
-/// The result of reading one batch: a value computed in vectorized form, or plain rows as a fallback.
+/// The result of reading one batch: a value computed in vectorized form, or plain rows as a
+/// fallback.
 pub enum BatchOutput<T> {
     /// The value that the caller's closure computed from a whole batch.
     Batch(T),
@@ -191,8 +192,8 @@ pub trait Operator {
         self.next(context).map_ok(|rows| rows.map(BatchOutput::Rows))
     }
 
-    /// Tells the operator that its consumer will read at least `count` further rows if there are that
-    /// many. Only a cursor repeats this call after the first call of [`Operator::next`].
+    /// Tells the operator that its consumer will read at least `count` further rows if there are
+    /// that many. Only a cursor repeats this call after the first call of [`Operator::next`].
     fn expect_rows(&mut self, _count: usize) {}
 
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer will
@@ -208,8 +209,8 @@ pub trait Operator {
     /// its first `wanted` rows. This does not pass through operators that remove rows.
     fn keep_first(&mut self, _wanted: usize) {}
 
-    /// Asks the operator, before the first call of [`Operator::next`], to omit its first `count` rows
-    /// without building them, and returns whether it will.
+    /// Asks the operator, before the first call of [`Operator::next`], to omit its first `count`
+    /// rows without building them, and returns whether it will.
     fn skip_first(&mut self, _count: usize, _context: &ExecContext<'_>) -> SqlResult<bool> {
         Ok(false)
     }

@@ -276,8 +276,8 @@ pub enum Prefetch<'a> {
     OwnWrite(BucketId, &'a [u8], u64),
     /// The next call of [`Reader::scan`] for a range.
     Range(&'a ScanRequest<'a>, &'a ScanPosition),
-    /// A call of [`Reader::lock_row`] for `SKIP LOCKED`. The row may be locked even if the call does
-    /// not follow.
+    /// A call of [`Reader::lock_row`] for `SKIP LOCKED`. The row may be locked even if the call
+    /// does not follow.
     Lock(BucketId, &'a [u8], RowLock),
 }
 

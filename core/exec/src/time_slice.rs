@@ -14,10 +14,11 @@
 //!   Execution::advance ─► Sort ─► Filter ─► Scan     2 more; Sort still holds the first 2
 //! ```
 //!
-//! Work that reads no input, such as writing or merging the runs of an external sort, is a plain loop
-//! instead. It [yields](Slice::spend) and [waits](Slice::wait_for) on the fiber, and its statement
-//! returns `Pending` at the next opportunity. Operators that read an input cannot do the same,
-//! because [many executions](crate::operators::subplan) of one subplan take turns on a single stack.
+//! Work that reads no input, such as writing or merging the runs of an external sort, is a plain
+//! loop instead. It [yields](Slice::spend) and [waits](Slice::wait_for) on the fiber, and its
+//! statement returns `Pending` at the next opportunity. Operators that read an input cannot do the
+//! same, because [many executions](crate::operators::subplan) of one subplan take turns on a single
+//! stack.
 
 use std::cell::Cell;
 use std::task::Poll;
@@ -64,7 +65,8 @@ pub struct Slice {
     remaining: Cell<usize>,
     batch: usize,
     work: StepBudget,
-    /// The number of evaluation steps that end the slice. It is 0 once the slice has been suspended.
+    /// The number of evaluation steps that end the slice. It is 0 once the slice has been
+    /// suspended.
     steps_max: Cell<u64>,
     /// Whether `steps_max` has been reached.
     steps_exhausted: Cell<bool>,
@@ -142,8 +144,8 @@ impl Slice {
         self.remaining.set(self.remaining.get().saturating_sub(rows));
     }
 
-    /// Charges `rows` that are about to be processed, after yielding on the fiber if the budget of rows
-    /// is used up.
+    /// Charges `rows` that are about to be processed, after yielding on the fiber if the budget of
+    /// rows is used up.
     ///
     /// # Errors
     /// As [`StepBudget::suspend`].
@@ -156,7 +158,8 @@ impl Slice {
         Ok(())
     }
 
-    /// Calls `poll` until it is ready, and waits on the fiber for the completion that it has polled.
+    /// Calls `poll` until it is ready, and waits on the fiber for the completion that it has
+    /// polled.
     ///
     /// # Errors
     /// As [`StepBudget::suspend`], and XX000 if the statement has no fiber.

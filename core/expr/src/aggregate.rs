@@ -73,8 +73,8 @@ enum AggKind {
     Provided,
 }
 
-/// The definition of an aggregate that has one argument and skips NULLs. Each function is also given
-/// the type of the result.
+/// The definition of an aggregate that has one argument and skips NULLs. Each function is also
+/// given the type of the result.
 #[derive(Debug)]
 pub struct AggregateSteps {
     /// The type of a partial state.

@@ -1,8 +1,8 @@
 //! Binary search in the long arrays of `= ANY` and `<> ALL`, to which long `IN` lists are reduced.
 //!
-//! A statement sorts an array when it meets the same allocation for the second time, so an array that
-//! differs for each row is never sorted. Unlike a hash, the sort order is defined for every pair of
-//! comparable types and for every collation.
+//! A statement sorts an array when it meets the same allocation for the second time, so an array
+//! that differs for each row is never sorted. Unlike a hash, the sort order is defined for every
+//! pair of comparable types and for every collation.
 
 use std::cell::RefCell;
 
@@ -20,7 +20,8 @@ struct Entry {
     /// The array. Holding it keeps its address from being reused.
     array: Array,
     ty: SqlType,
-    /// The positions of the non-NULL elements in the order of `ty`, or `None` until they are sorted.
+    /// The positions of the non-NULL elements in the order of `ty`, or `None` until they are
+    /// sorted.
     order: Option<Vec<u32>>,
 }
 
@@ -29,8 +30,8 @@ struct Entry {
 pub(crate) struct SortedArrays(RefCell<Vec<Entry>>);
 
 impl SortedArrays {
-    /// Evaluates `value = ANY (array)`, or its negation, by the order of `ty`. Returns `None` if the
-    /// array is not worth sorting, and fails with 54000 if `budget` is exhausted.
+    /// Evaluates `value = ANY (array)`, or its negation, by the order of `ty`. Returns `None` if
+    /// the array is not worth sorting, and fails with 54000 if `budget` is exhausted.
     pub fn search(
         &self,
         ty: SqlType,

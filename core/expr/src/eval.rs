@@ -1,7 +1,8 @@
 //! Expression evaluation: a tree walk that evaluates operands first, from left to right.
 //!
 //! AND, OR, CASE, COALESCE and IN short-circuit, so an earlier condition can guard a later operand
-//! against errors. Potentially expensive operations charge a step budget (see [`super::step_budget`]).
+//! against errors. Potentially expensive operations charge a step budget (see
+//! [`super::step_budget`]).
 
 use std::cmp::Ordering;
 

@@ -1,6 +1,6 @@
 //! Marks on the parts of a stored expression that the binder has expanded: inlined calls, casts to
-//! domains and SQL/JSON syntax. The catalog prints such a part as it was written, and folding removes
-//! the mark.
+//! domains and SQL/JSON syntax. The catalog prints such a part as it was written, and folding
+//! removes the mark.
 //!
 //! ```text
 //!   twice(n)     CASE WHEN inlined_call(16390, 'twice', n) THEN 2 * n END

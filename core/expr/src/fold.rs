@@ -31,8 +31,8 @@ impl Expr {
         self
     }
 
-    /// Rewrites a long `IN` list as `= ANY (ARRAY[…])`, or `NOT IN` as `<> ALL`, if `is_fixed` holds
-    /// for all of its elements. Returns the array, or `None` if the expression is unchanged.
+    /// Rewrites a long `IN` list as `= ANY (ARRAY[…])`, or `NOT IN` as `<> ALL`, if `is_fixed`
+    /// holds for all of its elements. Returns the array, or `None` if the expression is unchanged.
     pub fn long_list_to_array(&mut self, is_fixed: impl Fn(&Expr) -> bool) -> Option<&mut Expr> {
         let Expr::InList { input, list, negated } = self else { return None };
         let element = list.get(IN_LIST_MAX)?.ty();

@@ -69,8 +69,8 @@ pub struct Function {
     /// The function's OID in `pg_proc`, which also identifies it in serialized plans.
     pub oid: u32,
     pub name: Cow<'static, str>,
-    /// The argument types, which may include [`ANY`], [`ANY_ARRAY`] and the polymorphic range types.
-    /// For a variadic function, the last one occurs one or more times.
+    /// The argument types, which may include [`ANY`], [`ANY_ARRAY`] and the polymorphic range
+    /// types. For a variadic function, the last one occurs one or more times.
     pub args: Cow<'static, [SqlType]>,
     pub result: SqlType,
     /// Whether any NULL argument makes the result NULL without calling the body.

@@ -27,8 +27,8 @@ pub fn tick_of(time: i64) -> u64 {
 }
 
 impl KeySequence {
-    /// Returns a key in `tick` or later that follows all earlier ones. It takes any random bits that
-    /// it needs from `random`.
+    /// Returns a key in `tick` or later that follows all earlier ones. It takes any random bits
+    /// that it needs from `random`.
     pub fn next(&mut self, tick: u64, random: u128) -> u128 {
         let first = u128::from(tick) << RANDOM_BITS;
         self.last = if self.last < first {

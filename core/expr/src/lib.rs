@@ -94,6 +94,6 @@ pub use table_entry::Entry;
 pub use tree::{CaseArm, CompareOp, Expr};
 pub use typecheck::{ExprBuilder, ParamTypes};
 
-/// The name of the function that constructs a value of a user-defined range type. Its arguments are a
-/// NULL of that type, followed by those of the constructor.
+/// The name of the function that constructs a value of a user-defined range type. Its arguments are
+/// a NULL of that type, followed by those of the constructor.
 pub const RANGE_CONSTRUCTOR: &str = "basalt_range";

@@ -339,9 +339,9 @@ fn declared() -> impl Iterator<Item = (TypeOperators, &'static [Function])> {
     BY_TYPE.iter().copied().chain(provided)
 }
 
-/// Returns whether an `installed` extension has a binary operator `name` that accepts these operands
-/// without converting an array. It then takes precedence over the polymorphic operators of arrays
-/// and strings.
+/// Returns whether an `installed` extension has a binary operator `name` that accepts these
+/// operands without converting an array. It then takes precedence over the polymorphic operators of
+/// arrays and strings.
 pub fn is_provided(name: &str, operands: [SqlType; 2], installed: ExtensionSet) -> bool {
     let fits = |(given, declared): (&SqlType, &SqlType)| match given.element() {
         Some(_) => given == declared,
@@ -358,8 +358,8 @@ pub fn is_provided(name: &str, operands: [SqlType; 2], installed: ExtensionSet) 
         })
 }
 
-/// Returns the operators in [`BY_TYPE`] and in the `installed` extensions that are called `name`. A polymorphic one has an overload
-/// for each range type.
+/// Returns the operators in [`BY_TYPE`] and in the `installed` extensions that are called `name`. A
+/// polymorphic one has an overload for each range type.
 fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Operator> {
     let functions = declared().flat_map(move |(operators, rows)| {
         let named = operators
@@ -373,7 +373,8 @@ fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Op
     })
 }
 
-/// Returns the operator `name` that calls `function`, with the types of `family` if it is polymorphic.
+/// Returns the operator `name` that calls `function`, with the types of `family` if it is
+/// polymorphic.
 fn call_in_family(
     name: &'static str,
     function: &'static Function,

@@ -25,8 +25,8 @@ use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::extension::ExtensionSet;
 use basalt_types::{SqlType, memcomparable};
 
-/// Selects the overload of operator `name` for the operand types, in a database with the `installed`
-/// extensions. `left` is `None` for a prefix
+/// Selects the overload of operator `name` for the operand types, in a database with the
+/// `installed` extensions. `left` is `None` for a prefix
 /// operator.
 ///
 /// Errors: 42883 `operator does not exist: integer = text`, 42725 `operator is not unique: …`, and
@@ -74,8 +74,8 @@ pub fn resolve_operator(
     }
 }
 
-/// Returns the comparison operator `name` for two rows, or for two arrays of rows. Returns `None` for
-/// other operators and types.
+/// Returns the comparison operator `name` for two rows, or for two arrays of rows. Returns `None`
+/// for other operators and types.
 ///
 /// Errors: 42804 if the rows have different fields, 42883 if a field has no order.
 fn row_comparison(
@@ -189,8 +189,8 @@ fn ambiguous_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlE
     )
 }
 
-/// Selects the overload of function `name` for the argument types, in a database with the `installed`
-/// extensions.
+/// Selects the overload of function `name` for the argument types, in a database with the
+/// `installed` extensions.
 ///
 /// Errors: 42883 `function foo(integer) does not exist`, 42725 `function … is not unique`.
 pub fn resolve_function(

@@ -1,8 +1,8 @@
 //! The specialization of aggregates for an argument type.
 //!
-//! Plans and accumulators need the actual types of an aggregate's arguments, state and result. A call
-//! of a polymorphic aggregate, or of any aggregate over strings with a collation, therefore uses a
-//! copy of the table entry that has these types.
+//! Plans and accumulators need the actual types of an aggregate's arguments, state and result. A
+//! call of a polymorphic aggregate, or of any aggregate over strings with a collation, therefore
+//! uses a copy of the table entry that has these types.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ impl Aggregate {
         input.map_or(Some(self.into()), |(_, input)| self.specialize(*input))
     }
 
-    /// Returns a copy of this entry whose polymorphic argument has the type `input`, and whose strings
-    /// have its collation. Returns `None` if the argument does not accept that type.
+    /// Returns a copy of this entry whose polymorphic argument has the type `input`, and whose
+    /// strings have its collation. Returns `None` if the argument does not accept that type.
     pub fn specialize(&self, input: SqlType) -> Option<Entry<Aggregate>> {
         let args = self.args.iter().map(|declared| self.argument_for(*declared, input));
         let args = args.collect::<Option<Vec<SqlType>>>()?;

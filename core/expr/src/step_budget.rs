@@ -179,7 +179,8 @@ impl StepBudget {
     /// `is_blocked`, also waits until the task is woken.
     ///
     /// # Errors
-    /// The scheduler's error. A budget that does not yield fails with `54000`, and is then exceeded.
+    /// The scheduler's error. A budget that does not yield fails with `54000`, and is then
+    /// exceeded.
     #[cold]
     pub fn suspend(&self, is_blocked: bool) -> SqlResult<bool> {
         if self.overrun != Overrun::Yield {
@@ -248,7 +249,8 @@ impl StepBudget {
         self.spent.get() > self.limit.get()
     }
 
-    /// Charges a sequential search of `length` elements. A short list is part of the cost of its row.
+    /// Charges a sequential search of `length` elements. A short list is part of the cost of its
+    /// row.
     #[inline]
     pub fn charge_list(&self, length: usize) -> SqlResult<()> {
         if length <= SHORT_LIST_MAX {

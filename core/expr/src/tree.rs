@@ -248,8 +248,8 @@ pub enum Expr {
         ty: SqlType,
         typmod: i32,
     },
-    /// The value of `input` as the type `ty`, which differs only in its collation. `explicit` marks a
-    /// `COLLATE` clause, as opposed to a collation that was derived from other operands.
+    /// The value of `input` as the type `ty`, which differs only in its collation. `explicit` marks
+    /// a `COLLATE` clause, as opposed to a collation that was derived from other operands.
     Collate {
         input: Box<Expr>,
         ty: SqlType,

@@ -107,7 +107,8 @@ impl FramePosition {
     }
 }
 
-/// Returns the length of the frame at the start of `bytes`, or `None` if its length field is cut off.
+/// Returns the length of the frame at the start of `bytes`, or `None` if its length field is cut
+/// off.
 pub fn frame_len(bytes: &[u8]) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.first_chunk()?) as usize + HEADER_BYTES + CHECKSUM_BYTES)
 }
@@ -299,7 +300,8 @@ impl Block {
         BlockHandle::decode(self.value(at).unwrap_or_default())
     }
 
-    /// Returns the position of the first entry whose key is at least `key`, or the number of entries.
+    /// Returns the position of the first entry whose key is at least `key`, or the number of
+    /// entries.
     pub fn lower_bound(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.count());
         while low < high {

@@ -1,8 +1,8 @@
 //! The block cache.
 //!
 //! Each file maps offsets to weak references, and the cache holds the strong ones. A block is thus
-//! found for as long as anything refers to it, which is how a reader [pins](Pins) the blocks that it
-//! has waited for, however small the cache is.
+//! found for as long as anything refers to it, which is how a reader [pins](Pins) the blocks that
+//! it has waited for, however small the cache is.
 //!
 //! Blocks are evicted by the CLOCK algorithm. Those that a scan reads first pass through a separate
 //! probation queue, and stay only if a lookup uses them, so that a scan of a large table does not
@@ -132,8 +132,8 @@ impl BlockCache {
         self.evict();
     }
 
-    /// Makes `block` findable at `offset` of the file with these `slots`, and returns it. If another
-    /// reader has loaded the same block in the meantime, returns that one.
+    /// Makes `block` findable at `offset` of the file with these `slots`, and returns it. If
+    /// another reader has loaded the same block in the meantime, returns that one.
     pub fn insert(
         &mut self,
         slots: &Rc<Slots>,

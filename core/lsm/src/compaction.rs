@@ -1,8 +1,8 @@
 //! Leveled compaction, which bounds the number of runs and the space that obsolete entries take.
 //!
-//! The target size of each level is a tenth of the next, counting up from the actual size of the last
-//! level, so about 90% of the data is in the last level at any size (Dong et al., "Optimizing Space
-//! Amplification in RocksDB", 2017). In order of priority, a compaction merges:
+//! The target size of each level is a tenth of the next, counting up from the actual size of the
+//! last level, so about 90% of the data is in the last level at any size (Dong et al., "Optimizing
+//! Space Amplification in RocksDB", 2017). In order of priority, a compaction merges:
 //!
 //! 1. all young runs into the first level, or one file of an oversized level into the next;
 //! 2. tombstones toward the last level if the tree has many, because they slow down scans and the
@@ -12,8 +12,8 @@
 //! Files that overlap nothing change their level without being rewritten, so rows that arrive in
 //! key order, as in a restore, are written only once.
 //!
-//! A file is kept from overlapping many files of the next level, so that merging it needs little free
-//! disk space however large the tree is.
+//! A file is kept from overlapping many files of the next level, so that merging it needs little
+//! free disk space however large the tree is.
 //!
 //! At most one compaction may be in progress per tree. Runs can be added and buckets dropped
 //! meanwhile.
@@ -109,7 +109,8 @@ impl Tree {
         (at + 1..self.levels.len()).fold(last, |bytes, _| bytes / FANOUT).max(1)
     }
 
-    /// Estimates the bytes that must move to a lower level before all levels are within their limits.
+    /// Estimates the bytes that must move to a lower level before all levels are within their
+    /// limits.
     pub fn compaction_debt(&self, options: &Options) -> u64 {
         let is_due = self.young.len() >= options.runs_before_compaction;
         let young = self.young.iter().filter(|_| is_due).map(|run| run.bytes);
@@ -132,7 +133,8 @@ impl Tree {
         }
     }
 
-    /// Returns the file of level `at` that overlaps the fewest bytes below it, relative to its size.
+    /// Returns the file of level `at` that overlaps the fewest bytes below it, relative to its
+    /// size.
     fn cheapest_file(&self, at: usize) -> Option<&Rc<SortedFile>> {
         self.levels[at].files.iter().min_by_key(|file| {
             let below = self.levels[at + 1].overlapping(&file.meta.first_key, &file.meta.last_key);
@@ -264,8 +266,8 @@ fn key_range(runs: &[Rc<Run>]) -> (&[u8], &[u8]) {
     (first.min().unwrap_or_default(), last.max().unwrap_or_default())
 }
 
-/// Returns the key before which an output file that begins with `first` must end, so that it overlaps
-/// few files of `next_level`.
+/// Returns the key before which an output file that begins with `first` must end, so that it
+/// overlaps few files of `next_level`.
 fn overlap_limit<'a>(next_level: Option<&'a Run>, first: &[u8]) -> Option<&'a [u8]> {
     let level = next_level?;
     Some(&level.files.get(level.lower_bound(first) + OUTPUT_OVERLAP_MAX)?.meta.first_key)

@@ -1,11 +1,11 @@
 //! Range scans, which merge the runs of a tree.
 //!
-//! A cursor loads blocks lazily. After a miss it is unchanged, so the same call can be repeated once
-//! the blocks are in memory.
+//! A cursor loads blocks lazily. After a miss it is unchanged, so the same call can be repeated
+//! once the blocks are in memory.
 //!
 //! Rows are sorted by bucket first, so a range of primary keys is a separate scan in every bucket.
-//! Such a scan skips the runs whose files have no primary key in that range. If keys grow with time,
-//! those are nearly all runs.
+//! Such a scan skips the runs whose files have no primary key in that range. If keys grow with
+//! time, those are nearly all runs.
 
 use std::rc::Rc;
 
@@ -243,7 +243,8 @@ impl RunCursor {
         }
     }
 
-    /// Returns the first position in scan order in the block at `handle`, which is next on the path.
+    /// Returns the first position in scan order in the block at `handle`, which is next on the
+    /// path.
     fn enter(
         &self,
         file: &Rc<SortedFile>,

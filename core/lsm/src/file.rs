@@ -1,7 +1,7 @@
 //! Sorted files, and the registry that tracks which of them are in use.
 //!
-//! A file is a tree of [blocks](crate::block) with three levels. All of them pass through the cache,
-//! so the memory that a file needs permanently is only its [`FileMeta`].
+//! A file is a tree of [blocks](crate::block) with three levels. All of them pass through the
+//! cache, so the memory that a file needs permanently is only its [`FileMeta`].
 //!
 //! ```text
 //!   data data … partition │ data data … partition │ … │ root
@@ -59,8 +59,9 @@ pub enum Access {
     Audit,
 }
 
-/// A copy of every block that any instance of a simulated cluster has written. It lets a checker read
-/// whole tables at any moment, without I/O and without disturbing the run. Clones share the blocks.
+/// A copy of every block that any instance of a simulated cluster has written. It lets a checker
+/// read whole tables at any moment, without I/O and without disturbing the run. Clones share the
+/// blocks.
 #[derive(Clone, Debug, Default)]
 pub struct Archive(Rc<RefCell<ArchivedBlocks>>);
 
@@ -131,8 +132,8 @@ pub struct FileMeta {
     pub root: BlockHandle,
     pub first_key: Vec<u8>,
     pub last_key: Vec<u8>,
-    /// The lowest and highest primary key in any bucket, including those of tombstones. It is `None`
-    /// in the file of an index, and in a file of format 1.
+    /// The lowest and highest primary key in any bucket, including those of tombstones. It is
+    /// `None` in the file of an index, and in a file of format 1.
     pub row_keys: Option<(Vec<u8>, Vec<u8>)>,
     /// The number of entries, including tombstones.
     pub entries: u64,
@@ -311,8 +312,8 @@ impl SortedFile {
         Ok(block)
     }
 
-    /// Returns the offset of the data block with the first key from `key` on, or the length of the file
-    /// if there is none.
+    /// Returns the offset of the data block with the first key from `key` on, or the length of the
+    /// file if there is none.
     pub(crate) fn offset_of(self: &Rc<Self>, key: &[u8]) -> Result<u64, Miss> {
         if key <= self.meta.first_key.as_slice() {
             return Ok(0);

@@ -1,8 +1,8 @@
 //! Bloom filters, which let a lookup skip most files that lack its key.
 //!
-//! A filter is a bit array with ten bits per key, of which each key sets seven. About 0.8% of absent
-//! keys pass. The positions derive from one 64-bit hash by double hashing (Kirsch and Mitzenmacher,
-//! 2006). They are part of the file format and must not change.
+//! A filter is a bit array with ten bits per key, of which each key sets seven. About 0.8% of
+//! absent keys pass. The positions derive from one 64-bit hash by double hashing (Kirsch and
+//! Mitzenmacher, 2006). They are part of the file format and must not change.
 //!
 //! A filter is probed in place, in the bytes of its cached block. The `fastbloom` crate is not used
 //! because it needs a copy that it owns, and because its bit layout has changed between releases.
@@ -32,7 +32,8 @@ pub fn build(hashes: &[u64]) -> Vec<u8> {
     filter
 }
 
-/// Returns `false` if the key with this `hash` is certainly absent. An empty filter passes all keys.
+/// Returns `false` if the key with this `hash` is certainly absent. An empty filter passes all
+/// keys.
 pub fn may_contain(filter: &[u8], hash: u64) -> bool {
     filter.is_empty()
         || (0..PROBES).all(|probe| {

@@ -28,8 +28,8 @@
 //!
 //! # Boundaries
 //!
-//! This crate must not know about rows, timestamps or the log. It does not record which trees exist:
-//! the caller stores their [manifests](Tree::write_manifest).
+//! This crate must not know about rows, timestamps or the log. It does not record which trees
+//! exist: the caller stores their [manifests](Tree::write_manifest).
 
 pub mod block;
 mod cache;

@@ -155,8 +155,8 @@ impl FileSpace {
         self.0.registry.files.borrow().get(&name)?.upgrade()
     }
 
-    /// Returns the file `name`, after registering it with `meta` if it is unknown. Returns `None` if
-    /// the name belongs to another file.
+    /// Returns the file `name`, after registering it with `meta` if it is unknown. Returns `None`
+    /// if the name belongs to another file.
     pub(crate) fn adopt(&self, name: FileName, meta: FileMeta) -> Option<Rc<SortedFile>> {
         let known = self.0.registry.files.borrow().get(&name).map(Weak::upgrade);
         match known {
@@ -221,8 +221,8 @@ impl FileSpace {
         self.run(DiskOp::ReadSealed { path: file.path.clone(), offset, len })
     }
 
-    /// Decodes the blocks that were read for `miss` into the cache and `pins`. A corrupt block is an
-    /// error only if it is the needed one.
+    /// Decodes the blocks that were read for `miss` into the cache and `pins`. A corrupt block is
+    /// an error only if it is the needed one.
     fn insert_blocks(
         &self,
         miss: &Miss,

@@ -14,8 +14,8 @@ use crate::space::{FileSpace, LsmError, OutputFile, READ_ATTEMPTS, bytes_of};
 const CHUNK_BYTES_MIN: u64 = 64;
 
 impl FileSpace {
-    /// Reads about `max_bytes` of `file`, and at least one frame. `offset` must be 0 or the end of an
-    /// earlier chunk, and before the end of the file.
+    /// Reads about `max_bytes` of `file`, and at least one frame. `offset` must be 0 or the end of
+    /// an earlier chunk, and before the end of the file.
     ///
     /// # Errors
     /// Fails if the first frame is unreadable or corrupt. The file then [is
@@ -35,8 +35,9 @@ impl FileSpace {
         chunk.inspect_err(|_| self.mark_damaged(file, offset))
     }
 
-    /// Reads the unreadable block of each damaged file again, because an I/O error may be transient.
-    /// Returns whether any of them is still unreadable. The other files no longer count as damaged.
+    /// Reads the unreadable block of each damaged file again, because an I/O error may be
+    /// transient. Returns whether any of them is still unreadable. The other files no longer count
+    /// as damaged.
     pub async fn recheck_damaged_files(&self) -> bool {
         let mut files = if self.counters().corrupt_blocks > 0 { self.files() } else { Vec::new() };
         files.retain(|file| file.is_damaged());
@@ -69,8 +70,8 @@ impl FileSpace {
     }
 }
 
-/// Returns the total length of the valid frames at the start of `bytes`, which were read at `offset`
-/// of `file`.
+/// Returns the total length of the valid frames at the start of `bytes`, which were read at
+/// `offset` of `file`.
 fn valid_prefix(file: &SortedFile, offset: u64, bytes: &[u8]) -> usize {
     let mut valid = 0;
     while let Some(frame) = frame_len(&bytes[valid..]).and_then(|len| bytes[valid..].get(..len))

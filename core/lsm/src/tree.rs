@@ -6,9 +6,9 @@
 //!                [─][─][─][─][─][─][─][─]
 //! ```
 //!
-//! Every value belongs to a bucket. Dropping a bucket writes no tombstones. It increments the tree's
-//! epoch instead, and makes the bucket's values count as deleted in all files of earlier epochs.
-//! Later files are unaffected, so the bucket may return.
+//! Every value belongs to a bucket. Dropping a bucket writes no tombstones. It increments the
+//! tree's epoch instead, and makes the bucket's values count as deleted in all files of earlier
+//! epochs. Later files are unaffected, so the bucket may return.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -31,8 +31,8 @@ pub enum TreeKind {
     Rows,
     /// Values begin with their bucket. Files have no Bloom filters, because they are only scanned.
     Index,
-    /// Like `Rows`, but keys end with a version of [`VERSION_BYTES`], which the filters ignore. No key
-    /// without its version may be a prefix of another.
+    /// Like `Rows`, but keys end with a version of [`VERSION_BYTES`], which the filters ignore. No
+    /// key without its version may be a prefix of another.
     Versions,
 }
 
@@ -214,8 +214,8 @@ impl Tree {
         self.runs().map(|run| run.entries).sum()
     }
 
-    /// Estimates the number of entries from `start` up to `end`, or to the last for `None`. It reads no
-    /// data blocks, so the result can be off by a block per run.
+    /// Estimates the number of entries from `start` up to `end`, or to the last for `None`. It
+    /// reads no data blocks, so the result can be off by a block per run.
     ///
     /// # Errors
     /// The next index block that the estimate needs.

@@ -660,7 +660,8 @@ pub enum RoleName {
 }
 
 /// The distribution clause of `CREATE TABLE`: `DISTRIBUTED GLOBALLY` or
-/// `DISTRIBUTED BY (…) [IN TIER name]`. `IN TIER` alone has no columns, which selects the default key.
+/// `DISTRIBUTED BY (…) [IN TIER name]`. `IN TIER` alone has no columns, which selects the default
+/// key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DistributedClause {
     Globally,

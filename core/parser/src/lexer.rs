@@ -200,7 +200,8 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
             Token::HexStringLiteral(_) if source.token_text(token.span).contains('\\') => {
                 return Err(error::unexpected(source, token));
             }
-            // PostgreSQL continues an escape string on the next line, where sqlparser sees an alias.
+            // PostgreSQL continues an escape string on the next line, where sqlparser sees an
+            // alias.
             Token::SingleQuotedString(text) if text.contains('\\') => {
                 let mut before = tokens[..at].iter().rev().map(|other| &other.token);
                 let previous = before.find(|other| !matches!(other, Token::Whitespace(_)));

@@ -208,7 +208,8 @@ fn member(cursor: &mut Cursor<'_>) -> SqlResult<JsonMember> {
     Ok(JsonMember { key, value: value(cursor)? })
 }
 
-/// Consumes `{WITH | WITHOUT} UNIQUE [KEYS]` if it is next, and returns whether keys must be unique.
+/// Consumes `{WITH | WITHOUT} UNIQUE [KEYS]` if it is next, and returns whether keys must be
+/// unique.
 fn uniqueness(cursor: &mut Cursor<'_>) -> bool {
     let is_unique = cursor.consume_keywords(&["WITH", "UNIQUE"]);
     if is_unique || cursor.consume_keywords(&["WITHOUT", "UNIQUE"]) {

@@ -207,8 +207,9 @@ impl<'a> Cursor<'a> {
         Lowering::at_depth(self.source, self.depth)
     }
 
-    /// Runs `lower` on an element of a list that sqlparser has just parsed. If that fails before the
-    /// end of the element, the remaining tokens give a more precise error than a misread clause.
+    /// Runs `lower` on an element of a list that sqlparser has just parsed. If that fails before
+    /// the end of the element, the remaining tokens give a more precise error than a misread
+    /// clause.
     pub fn lower_element<T>(
         &self,
         lower: impl FnOnce(&mut Lowering<'a>) -> SqlResult<T>,

@@ -959,8 +959,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Makes the generated column whose expression starts at `open` a stored one, which has the same
-    /// values as a virtual one.
+    /// Makes the generated column whose expression starts at `open` a stored one, which has the
+    /// same values as a virtual one.
     fn generation(&mut self, open: usize) {
         let is_expression = self.is(open, &Token::LParen);
         let Some(close) = is_expression.then(|| self.closing(open)).flatten() else { return };

@@ -10,7 +10,8 @@
 //!
 //! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list selects how to resolve a name that
 //! matches both a variable and a column. The name of a variable may contain periods, and then
-//! matches a qualified name. `STORED` in place of that clause marks a statement of an SQL-standard body.
+//! matches a qualified name. `STORED` in place of that clause marks a statement of an SQL-standard
+//! body.
 //!
 //! `USING CURSOR` before a query, with or without variables, asks for a plan that computes its rows
 //! only as they are fetched.
@@ -30,8 +31,8 @@ pub struct Variables {
     /// The name of `$1`, `$2` and so on.
     pub names: Vec<String>,
     pub conflict: VariableConflict,
-    /// Whether the statement's names were resolved when the routine was created. `conflict` then has
-    /// its default value.
+    /// Whether the statement's names were resolved when the routine was created. `conflict` then
+    /// has its default value.
     pub is_stored: bool,
     /// Whether the statement has the prefix `USING CURSOR`.
     pub is_lazy: bool,

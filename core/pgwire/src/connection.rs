@@ -465,7 +465,8 @@ impl StartupParameters {
 /// `-c name=value`, `-cname=value` or `--name=value`. A backslash escapes the next character.
 ///
 /// Picodata's form, `name=value,name=value`, is accepted too. picopyn 3.2.0 appends its own
-/// `pico_*` settings with a comma even to a value in PostgreSQL's form, so they are split off there.
+/// `pico_*` settings with a comma even to a value in PostgreSQL's form, so they are split off
+/// there.
 fn command_line_settings(options: &str) -> SqlResult<Vec<(String, String)>> {
     let mut settings = Vec::new();
     let mut words = split_words(options).into_iter();

@@ -77,7 +77,8 @@ impl Verifier {
         }
     }
 
-    /// Returns whether this is the verifier of `password`, for a protocol that sends it in the clear.
+    /// Returns whether this is the verifier of `password`, for a protocol that sends it in the
+    /// clear.
     pub fn accepts(&self, password: &str) -> bool {
         let salted = salted_password(password, &self.salt, self.iterations);
         let key = hmac(&salted, &[b"Server Key"]);

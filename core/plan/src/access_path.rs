@@ -898,8 +898,8 @@ fn implied_parts(table: &TableDef, parts: Vec<Expr>, conditions: &[Expr]) -> Opt
     Some(enforced)
 }
 
-/// Returns `condition` with `1 < a` written as `a > 1`, `a = true` as `a`, and `a = ANY ('{1,2}')` as
-/// `a IN (1, 2)`. The [normal form](normalize) keeps them, because they can bound a key.
+/// Returns `condition` with `1 < a` written as `a > 1`, `a = true` as `a`, and `a = ANY ('{1,2}')`
+/// as `a IN (1, 2)`. The [normal form](normalize) keeps them, because they can bound a key.
 fn plain_spelling(condition: &Expr) -> Expr {
     /// The longest array that is compared element by element.
     const ELEMENTS_MAX: usize = 100;

@@ -1,5 +1,6 @@
-//! The properties of a statement that let it write many rows cheaply, and the plans that `COPY` derives
-//! from ordinary ones. A derived plan does not correspond to its text, so it is never forwarded.
+//! The properties of a statement that let it write many rows cheaply, and the plans that `COPY`
+//! derives from ordinary ones. A derived plan does not correspond to its text, so it is never
+//! forwarded.
 
 use basalt_base::BucketId;
 use basalt_expr::Expr;
@@ -40,8 +41,8 @@ impl Prepared {
         self.subqueries.iter().any(|subquery| !matches!(subquery.plan, Plan::Query(_)))
     }
 
-    /// Returns whether `source`, a plan of this statement, has no joins, and therefore finds each row
-    /// of its table at most once.
+    /// Returns whether `source`, a plan of this statement, has no joins, and therefore finds each
+    /// row of its table at most once.
     pub fn yields_rows_once(&self, source: &Physical) -> bool {
         match source {
             Physical::Scan(_) => true,
@@ -64,9 +65,9 @@ impl Prepared {
     }
 
     /// Converts an `INSERT` of one row of parameters to one that inserts many such rows. Its
-    /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose columns
-    /// have the types in [`Prepared::declared_params`]. Returns `None` if the statement has another
-    /// form or is procedural, or if it writes to a cold table.
+    /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose
+    /// columns have the types in [`Prepared::declared_params`]. Returns `None` if the statement has
+    /// another form or is procedural, or if it writes to a cold table.
     pub fn with_packed_rows(&self, batches: usize) -> Option<Prepared> {
         let Plan::Insert(insert) = &self.plan else { return None };
         let has_declared_types = self.params == self.declared_params;
@@ -86,8 +87,8 @@ impl Prepared {
         Some(packed)
     }
 
-    /// Returns whether the statement is an `INSERT` of the user that only adds rows and runs no user
-    /// code.
+    /// Returns whether the statement is an `INSERT` of the user that only adds rows and runs no
+    /// user code.
     pub fn is_plain_insert(&self) -> bool {
         matches!(&self.plan, Plan::Insert(insert) if matches!(insert.on_conflict, OnConflict::Error))
             && self.procedural.is_none()
@@ -108,8 +109,8 @@ impl Prepared {
             && !(effects.reads_statement_time || effects.reads_channels || effects.reads_connection)
     }
 
-    /// Returns whether an execution that is undone and repeated cannot be told from a single one. The
-    /// only volatile calls that this allows are those that draw the hidden keys of new rows.
+    /// Returns whether an execution that is undone and repeated cannot be told from a single one.
+    /// The only volatile calls that this allows are those that draw the hidden keys of new rows.
     pub fn is_repeatable(&self) -> bool {
         let effects = &self.access.effects;
         !effects.uses_sequences && (!effects.is_volatile || self.draws_only_hidden_keys())
@@ -216,7 +217,8 @@ impl Prepared {
 }
 
 impl Insert {
-    /// Returns the expression for each column of the table if the source is a single row of `VALUES`.
+    /// Returns the expression for each column of the table if the source is a single row of
+    /// `VALUES`.
     pub fn only_row(&self) -> Option<Vec<Expr>> {
         let (projected, input) = match &self.source {
             Physical::Project { input, exprs } => (Some(exprs), &**input),

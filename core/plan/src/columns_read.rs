@@ -10,7 +10,8 @@
 //! A write replaces the whole row, so a statement depends on every column of the tables that it
 //! writes.
 //!
-//! A scan for the children of a few removed keys depends only on the rows that reference those keys.
+//! A scan for the children of a few removed keys depends only on the rows that reference those
+//! keys.
 
 use std::collections::BTreeMap;
 use std::ops::BitOr;

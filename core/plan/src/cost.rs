@@ -157,8 +157,8 @@ impl Estimate {
     }
 }
 
-/// Returns whether a coordinator fetches this many `rows` of a correlated key range, in a batch with
-/// those of other outer rows, more cheaply than it runs a fragment for them.
+/// Returns whether a coordinator fetches this many `rows` of a correlated key range, in a batch
+/// with those of other outer rows, more cheaply than it runs a fragment for them.
 pub fn is_batched_range(rows: f64) -> bool {
     rows * MOTION_ROW <= ROUND_TRIP * REPLICA_SETS
 }

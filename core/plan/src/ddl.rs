@@ -23,15 +23,15 @@ pub struct Ddl {
     pub temporary: Option<OnCommit>,
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
-    /// The statements that afterward rebuild the indexes that call a replaced function, each with the
-    /// owner of its table, as whom it runs.
+    /// The statements that afterward rebuild the indexes that call a replaced function, each with
+    /// the owner of its table, as whom it runs.
     pub rebuilds: Vec<(UserId, String)>,
     /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
     pub likes: Vec<(TableId, LikeOptions)>,
 }
 
-// A derived `clone` is inline, so each codegen unit that clones a plan would compile its own copy of
-// the code that clones every kind of request.
+// A derived `clone` is inline, so each codegen unit that clones a plan would compile its own copy
+// of the code that clones every kind of request.
 impl Clone for Ddl {
     #[inline(never)]
     fn clone(&self) -> Ddl {

@@ -89,7 +89,8 @@ impl DefinitionKey {
 }
 
 impl Definition {
-    /// Returns whether a statement that was planned with this definition means the same with `newer`.
+    /// Returns whether a statement that was planned with this definition means the same with
+    /// `newer`.
     fn is_preserved_by(&self, newer: &Definition) -> bool {
         match (self, newer) {
             (Definition::Relation(old), Definition::Relation(new)) => {

@@ -57,7 +57,8 @@ impl Physical {
         }
     }
 
-    /// Returns the source of the rows that the projections and filters at the top of the plan process.
+    /// Returns the source of the rows that the projections and filters at the top of the plan
+    /// process.
     pub fn below_projections(&self) -> &Physical {
         match self {
             Physical::Project { input, .. } | Physical::Filter { input, .. } => {
@@ -212,8 +213,9 @@ impl Prepared {
             || plan.inputs_mut().into_iter().any(|input| self.works_per_row(input))
     }
 
-    /// Returns the plan of the part or CTE that `scan` reads, and the statement to which it belongs.
-    /// Returns `None` for a part that reads CTEs, whose numbers are those of another statement.
+    /// Returns the plan of the part or CTE that `scan` reads, and the statement to which it
+    /// belongs. Returns `None` for a part that reads CTEs, whose numbers are those of another
+    /// statement.
     fn producer_of(&self, scan: &CteScan) -> Option<(&Prepared, &Plan)> {
         if let Some(at) = scan.param.checked_sub(PART_PARAM) {
             let part = self.procedural.as_ref()?.parts.get(at)?;

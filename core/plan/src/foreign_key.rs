@@ -24,8 +24,8 @@ pub struct ForeignKeyPlan {
     pub tables: Vec<FkTable>,
     /// The keys, in the order of their creation.
     pub keys: Vec<FkConstraint>,
-    /// Whether the statement can change the primary key of a child that may have a pending check. If
-    /// its transaction has any, it must run on the coordinator, which keeps them.
+    /// Whether the statement can change the primary key of a child that may have a pending check.
+    /// If its transaction has any, it must run on the coordinator, which keeps them.
     pub moves_children: bool,
     /// Whether every instance follows that rule, so that a child is [checked
     /// again](FkConstraint::rechecks_moved_children) only if it has a pending check.
@@ -76,8 +76,8 @@ pub struct FkConstraint {
 #[derive(Debug)]
 pub struct ReferencedPartitions {
     pub routing: Arc<Routing>,
-    /// For each leaf of `routing`, its position in [`ForeignKeyPlan::tables`] and its own positions of
-    /// the referenced columns.
+    /// For each leaf of `routing`, its position in [`ForeignKeyPlan::tables`] and its own positions
+    /// of the referenced columns.
     pub leaves: Vec<(usize, Vec<ColumnIndex>)>,
 }
 
@@ -216,8 +216,8 @@ impl FkConstraint {
         index.map_or(Arbiter::PrimaryKey, Arbiter::Index)
     }
 
-    /// Returns the referenced columns in the plan's table at position `table`, or `None` if that table
-    /// has no parent rows of this key.
+    /// Returns the referenced columns in the plan's table at position `table`, or `None` if that
+    /// table has no parent rows of this key.
     pub fn referenced_in(&self, table: usize) -> Option<&[ColumnIndex]> {
         let Some(partitions) = &self.partitions else {
             return (table == self.parent).then_some(&self.referenced[..]);

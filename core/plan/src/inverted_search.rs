@@ -161,8 +161,8 @@ impl<'a> Searchable<'a> {
         (!searches.is_empty()).then_some(Search::All(searches))
     }
 
-    /// Returns the strategy for the operator that `function` implements if the indexed column is its
-    /// left operand, and the strategy if it is the right one.
+    /// Returns the strategy for the operator that `function` implements if the indexed column is
+    /// its left operand, and the strategy if it is the right one.
     fn strategies(&self, function: &Function) -> [Option<Strategy>; 2] {
         if let Some(strategies) = basalt_expr::extension_strategies(function, self.settings) {
             return strategies;

@@ -602,8 +602,9 @@ pub struct Merge {
     pub policies: Vec<PolicyCheck>,
     /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,
-    /// The RETURNING expressions. Their input has the name of the action, three versions of the target
-    /// row (the latest, the old and the new one, which are NULLs if missing), and the USING row.
+    /// The RETURNING expressions. Their input has the name of the action, three versions of the
+    /// target row (the latest, the old and the new one, which are NULLs if missing), and the USING
+    /// row.
     pub returning: Option<Vec<Expr>>,
     /// The query that turns the values of `returning` into the result, if that has subqueries.
     pub returning_query: Option<RowQuery>,

@@ -248,7 +248,8 @@ pub struct Join {
 pub struct JoinFallback {
     /// The number of lookups that cost as much as the hash join.
     pub lookups: u32,
-    /// The plan for all right rows. It reads the same tables as the lookups, and binds no parameters.
+    /// The plan for all right rows. It reads the same tables as the lookups, and binds no
+    /// parameters.
     pub right: Logical,
     /// The join conditions, including those that the lookups enforce.
     pub on: Vec<Expr>,

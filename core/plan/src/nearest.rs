@@ -40,8 +40,9 @@ const CANDIDATES_PER_ROW: f64 = 6.0;
 /// A scan, and a sort key over the columns of its table.
 type Source<'p> = (&'p mut Scan, Expr);
 
-/// Returns the scans below the sort that feeds a `LIMIT` with this `input`, each with the first key of
-/// the sort. Returns `None` unless that key is ascending and every row of the scans reaches the sort.
+/// Returns the scans below the sort that feeds a `LIMIT` with this `input`, each with the first key
+/// of the sort. Returns `None` unless that key is ascending and every row of the scans reaches the
+/// sort.
 fn sorted_scans(input: &mut Logical) -> Option<Vec<Source<'_>>> {
     match input {
         Logical::Project { input, .. } => sorted_scans(input),
@@ -101,8 +102,8 @@ fn add_sources<'p>(
     }
 }
 
-/// Returns the position of an index that can find the rows of `scan` with the least values of `key`,
-/// and that key in the form that the index knows.
+/// Returns the position of an index that can find the rows of `scan` with the least values of
+/// `key`, and that key in the form that the index knows.
 fn serving_index(scan: &Scan, key: Expr) -> Option<(usize, Expr)> {
     let Relation::Table(table) = &scan.relation else { return None };
     let table: &TableDef = table;
@@ -128,8 +129,8 @@ fn serving_index(scan: &Scan, key: Expr) -> Option<(usize, Expr)> {
     Some((index, distance))
 }
 
-/// Makes each scan below a `LIMIT` of `wanted` rows with this `input` search for the nearest rows, if an
-/// index can do that at less cost than the path that has been chosen.
+/// Makes each scan below a `LIMIT` of `wanted` rows with this `input` search for the nearest rows,
+/// if an index can do that at less cost than the path that has been chosen.
 pub fn choose(input: &mut Logical, wanted: f64) {
     for (scan, key) in sorted_scans(input).unwrap_or_default() {
         choose_for_scan(scan, key, wanted);

@@ -260,8 +260,8 @@ struct RoutingBuilder<'a> {
 }
 
 impl RoutingBuilder<'_> {
-    /// Builds the level for `table`. `keys` are the routed table's keys, each with the OID of its copy
-    /// in `table`.
+    /// Builds the level for `table`. `keys` are the routed table's keys, each with the OID of its
+    /// copy in `table`.
     fn level(&mut self, table: TableRef, keys: &[(Arbiter, u32)]) -> SqlResult<Level> {
         let mut below = Vec::with_capacity(table.partitioning.partitions.len());
         for partition in &table.partitioning.partitions {

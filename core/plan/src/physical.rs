@@ -207,8 +207,9 @@ pub enum Access {
         conditions: Vec<Expr>,
         buckets: Buckets,
     },
-    /// A search of an inverted index for the `top` rows that pass the scan's filter and have the least
-    /// `distance`, which is over the table's columns. It can [find other rows too](crate::nearest).
+    /// A search of an inverted index for the `top` rows that pass the scan's filter and have the
+    /// least `distance`, which is over the table's columns. It can [find other rows
+    /// too](crate::nearest).
     Nearest {
         index: usize,
         distance: Box<Expr>,

@@ -68,7 +68,8 @@ impl ProceduralPlan {
 /// The properties of a *lazy* query, which a cursor or portal suspends between its fetches.
 ///
 /// Its remainder also has the row locks, the built-in functions with side effects and the select
-/// list. No internal statement is running between two of its rows, so others can use the transaction.
+/// list. No internal statement is running between two of its rows, so others can use the
+/// transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct LazyPlan {
     /// Whether a fetch may read the query's snapshot, for a part or in a `STABLE` function.
@@ -136,8 +137,8 @@ pub enum Step {
     Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     /// If user code may have changed the old rows since they were read, `read_after` is the last
-    /// statement whose writes they include. If `is_split` is set, the changes are halves of updates,
-    /// which logical decoding cannot show.
+    /// statement whose writes they include. If `is_split` is set, the changes are halves of
+    /// updates, which logical decoding cannot show.
     Write {
         table: Arc<ChangedTable>,
         changes: Vec<RowChange>,
@@ -294,7 +295,8 @@ impl Prepared {
     /// Returns the internal statement of this one that runs a foreign key `task`.
     pub fn key_statement(&self, task: Arc<KeyTask>) -> Prepared {
         let mut access = TableAccess::default();
-        // The children are as safe without row locks as the rows that the statement itself has found.
+        // The children are as safe without row locks as the rows that the statement itself has
+        // found.
         let needs_no_locks = |key: usize| {
             let child =
                 self.foreign_keys.as_ref().map(|plan| plan.tables[plan.keys[key].child].table.id);

@@ -12,8 +12,8 @@ use basalt_base::wire_tags;
 /// The mode of a row lock. A greater mode conflicts with every mode that a lesser one does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowLock {
-    /// An instant-duration lock, which is never held. It waits for a transaction that has written the
-    /// row, and not for one that has only locked it. Requested by `ON CONFLICT DO NOTHING`.
+    /// An instant-duration lock, which is never held. It waits for a transaction that has written
+    /// the row, and not for one that has only locked it. Requested by `ON CONFLICT DO NOTHING`.
     Instant,
     /// Taken by `FOR KEY SHARE`, and on the parent row of a foreign key.
     KeyShare,

@@ -21,8 +21,8 @@ use basalt_types::{Datum, SqlType, memcomparable};
 
 use crate::loose_bounds::{PatternSyntax, needs_rounding};
 
-/// The number of combinations up to which the lists of several columns are multiplied when planning.
-/// Further lists form a [`Refinement`].
+/// The number of combinations up to which the lists of several columns are multiplied when
+/// planning. Further lists form a [`Refinement`].
 const PLANNED_COMBINATIONS_MAX: usize = 4_096;
 
 static TRUE: Expr = Expr::Constant { value: Datum::Bool(true), ty: SqlType::Bool };

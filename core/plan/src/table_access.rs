@@ -140,8 +140,8 @@ pub struct SideEffects {
     pub calls_volatile_routine: bool,
     /// Whether the statement calls a routine that is declared `STABLE` and is not inlined.
     pub calls_stable_routine: bool,
-    /// Whether a volatile routine is inlined and reads tables, so that it uses the statement's snapshot
-    /// instead of a new one.
+    /// Whether a volatile routine is inlined and reads tables, so that it uses the statement's
+    /// snapshot instead of a new one.
     pub inlines_volatile_query: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
     pub exports_snapshot: bool,

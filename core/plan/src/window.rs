@@ -44,10 +44,10 @@ pub struct WindowCall {
 pub enum WindowKind {
     Function(WindowFunction),
     Aggregate(Entry<Aggregate>),
-    /// A user-defined aggregate. The first argument is a row of its inputs, and the second a *step*:
-    /// a call of user code whose first two arguments the executor replaces with an array of such
-    /// rows and with the result of the previous step, or NULL. A step returns an array that starts
-    /// with the aggregate's value so far.
+    /// A user-defined aggregate. The first argument is a row of its inputs, and the second a
+    /// *step*: a call of user code whose first two arguments the executor replaces with an array of
+    /// such rows and with the result of the previous step, or NULL. A step returns an array that
+    /// starts with the aggregate's value so far.
     UserAggregate,
 }
 

@@ -35,7 +35,8 @@ pub fn has_effects(plan: &mut Logical) -> bool {
         || plan.inputs_mut().into_iter().any(has_effects)
 }
 
-/// Returns whether the output of `plan` has a computed column, which may fail or depend on settings.
+/// Returns whether the output of `plan` has a computed column, which may fail or depend on
+/// settings.
 pub fn computes_columns(plan: &Logical) -> bool {
     let is_computed = |expr: &Expr| {
         !matches!(expr, Expr::Column { .. } | Expr::Constant { .. } | Expr::Param { .. })
@@ -69,8 +70,8 @@ fn is_partition(plan: &Logical) -> bool {
 }
 
 /// Moves each sort below the effects of its input, if a key of the table has its order. If its rows
-/// are fetched, also moves it below their columns. PostgreSQL then reads an index, and evaluates those
-/// for one row at a time.
+/// are fetched, also moves it below their columns. PostgreSQL then reads an index, and evaluates
+/// those for one row at a time.
 pub fn sink_sorts(plan: &mut Logical, is_fetched: bool) {
     if let Logical::Sort { input, keys } = plan
         && (has_effects(input) || is_fetched && computes_columns(input))

@@ -7,8 +7,8 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::logical::Scan;
 use basalt_types::SqlType;
 
-/// Rewrites the root of `plan` so that more of it can become a part. `is_call` selects the expressions
-/// that cannot.
+/// Rewrites the root of `plan` so that more of it can become a part. `is_call` selects the
+/// expressions that cannot.
 pub fn lift_calls(plan: &mut Logical, is_call: fn(&Expr) -> bool) {
     *plan = match std::mem::replace(plan, Logical::one_row()) {
         Logical::Scan(scan) => filter_above(scan, is_call),

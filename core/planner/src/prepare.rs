@@ -465,7 +465,8 @@ impl<'a> Planner<'a> {
         });
     }
 
-    /// Returns whether `prepared` has an `ON CONFLICT` clause that may not write a row that it finds.
+    /// Returns whether `prepared` has an `ON CONFLICT` clause that may not write a row that it
+    /// finds.
     fn locks_conflicts(&self, prepared: &Prepared) -> bool {
         let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan);
         plans.chain([&prepared.plan]).any(|plan| match plan {
@@ -709,8 +710,8 @@ impl<'a> Planner<'a> {
             let SubqueryBody::Query(query) = &self.subqueries[at].body else { return };
             let mut query = query.clone();
             *plan = match query.is_volatile() || query.strongest_lock().is_some() {
-                // A no-op LIMIT blocks predicate pushdown, so that the CTE computes or locks all its
-                // rows.
+                // A no-op LIMIT blocks predicate pushdown, so that the CTE computes or locks all
+                // its rows.
                 true => Logical::Limit { input: Box::new(query), limit: None, offset: None },
                 false => query,
             };

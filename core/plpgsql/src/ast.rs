@@ -104,7 +104,8 @@ pub enum TypeSpec {
     Known(SqlType),
     /// A query whose only column has the type, and which casts `$1` to it.
     Query(Sql),
-    /// `table.column%TYPE`, as a query that casts `$1` to the table's row type, and the column's name.
+    /// `table.column%TYPE`, as a query that casts `$1` to the table's row type, and the column's
+    /// name.
     Column(Sql, String),
     /// `variable%TYPE`, or `variable.field%TYPE`.
     SameAs(Slot, Option<String>),
@@ -157,8 +158,8 @@ pub struct CachedPlan {
     pub user: UserId,
     /// The type of each reference, or `None` for one that did not resolve to a value.
     pub types: Vec<Option<SqlType>>,
-    /// The transition tables that the statement mentions, each with its row type and the type of its
-    /// parameter.
+    /// The transition tables that the statement mentions, each with its row type and the type of
+    /// its parameter.
     pub tables: Vec<(String, CompositeType, SqlType)>,
     /// Whether the plan is an expression that needs no statement.
     pub is_expression: bool,
@@ -182,7 +183,8 @@ impl CachedPlan {
     }
 
     /// Returns whether a loop must read the statement through a cursor, because it matters when its
-    /// rows are computed. The cursor also checks that the body changes no setting that they depend on.
+    /// rows are computed. The cursor also checks that the body changes no setting that they depend
+    /// on.
     pub fn needs_cursor(&self) -> bool {
         let needs_cursor = self.needs_cursor.get().unwrap_or_else(|| {
             self.prepared.depends_on_demand()

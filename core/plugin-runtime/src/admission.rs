@@ -1,8 +1,8 @@
 //! The choice of the service that runs a call.
 //!
 //! A call goes to the version that this instance's catalog shows as enabled. It waits while that
-//! service is starting or has an outdated configuration, so that a restart or a change of the plugin
-//! delays calls instead of failing them.
+//! service is starting or has an outdated configuration, so that a restart or a change of the
+//! plugin delays calls instead of failing them.
 
 use std::rc::Rc;
 use std::time::Duration;

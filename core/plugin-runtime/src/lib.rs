@@ -1,9 +1,9 @@
 //! Plugins: libraries whose services run inside every instance of a tier.
 //!
 //! The catalog says which version of each plugin is enabled, where its services run and how they
-//! are configured. A lifecycle statement changes that in one transaction, together with the plugin's
-//! migrations, so a crash leaves it done everywhere or nowhere. Each instance makes its own services
-//! match the catalog.
+//! are configured. A lifecycle statement changes that in one transaction, together with the
+//! plugin's migrations, so a crash leaves it done everywhere or nowhere. Each instance makes its
+//! own services match the catalog.
 //!
 //! ```text
 //!   client's instance                     every online instance except arbiters

@@ -45,8 +45,8 @@ pub async fn handle(
     }
 }
 
-/// Waits until the ring has been applied up to `index`. Returns the deadline of the round, or `None`
-/// if that has passed.
+/// Waits until the ring has been applied up to `index`. Returns the deadline of the round, or
+/// `None` if that has passed.
 async fn catch_up(manager: &PluginManager, index: LogIndex) -> Option<Mono> {
     let deadline = manager.engine.now() + ROUND_TIMEOUT;
     manager.engine.wait_ring_applied(index, deadline).await.then_some(deadline)

@@ -17,7 +17,8 @@ use crate::message::{PluginRequest, PluginResponse, RpcRequest};
 /// The maximum size of a request or response body, in bytes.
 pub const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// Runs an RPC handler on an instance that `target` selects, at most once, and returns its response.
+/// Runs an RPC handler on an instance that `target` selects, at most once, and returns its
+/// response.
 ///
 /// # Errors
 /// The handler's error, `42704` for an unknown target or service, `57P03` if the request could not

@@ -1,8 +1,8 @@
 //! The loop that makes an instance's services match the catalog.
 //!
-//! [`next_step`] compares one plugin's services with its definition and decides what to do. One task
-//! per plugin executes the steps, so that its lifecycle callbacks run one at a time. An instance
-//! that restarts, joins or has missed a change needs nothing else.
+//! [`next_step`] compares one plugin's services with its definition and decides what to do. One
+//! task per plugin executes the steps, so that its lifecycle callbacks run one at a time. An
+//! instance that restarts, joins or has missed a change needs nothing else.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

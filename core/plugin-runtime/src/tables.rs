@@ -32,8 +32,8 @@ const TABLES_MAX: usize = 10_000;
 /// number of its handle.
 ///
 /// # Errors
-/// `42P01` or `42703` for a missing table or column, `42804` for other types, `42P10` if there is no
-/// primary key, or `42501` if the plugin's role may not read the columns.
+/// `42P01` or `42703` for a missing table or column, `42804` for other types, `42P10` if there is
+/// no primary key, or `42501` if the plugin's role may not read the columns.
 pub fn open(
     routine_context: &mut RoutineContext<'_>,
     module: &Module,

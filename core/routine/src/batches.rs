@@ -63,8 +63,8 @@ impl RoutineContext<'_> {
             })
     }
 
-    /// Returns whether `prepared` is a point statement that can be undone without a trace, and passes
-    /// its checks. If it does not, it fails again in its own turn.
+    /// Returns whether `prepared` is a point statement that can be undone without a trace, and
+    /// passes its checks. If it does not, it fails again in its own turn.
     fn may_join_batch(&mut self, prepared: &Prepared) -> bool {
         let setting = self.context.settings.borrow().routing().forward;
         (matches!(prepared.plan, Plan::Point(_)) || PointStatement::of(prepared).is_some())

@@ -9,8 +9,8 @@ use basalt_types::{Datum, SqlType};
 use crate::routine_context::RoutineContext;
 
 impl RoutineContext<'_> {
-    /// Runs the `steps` of the statement `block` with `params` in the current transaction, and sends
-    /// the rows of each `RETURN QUERY` to `rows`.
+    /// Runs the `steps` of the statement `block` with `params` in the current transaction, and
+    /// sends the rows of each `RETURN QUERY` to `rows`.
     ///
     /// # Errors
     /// The first error of a step.
@@ -91,7 +91,8 @@ fn column_types(prepared: &Prepared) -> Vec<SqlType> {
     prepared.columns.iter().flatten().map(|column| column.ty).collect()
 }
 
-/// Returns the error for a step whose types a schema change has altered since its block was planned.
+/// Returns the error for a step whose types a schema change has altered since its block was
+/// planned.
 fn changed_type() -> SqlError {
     SqlError::new(SqlState::FeatureNotSupported, "cached plan must not change result type")
 }

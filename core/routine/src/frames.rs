@@ -45,7 +45,8 @@ pub struct Frames {
     /// Whether leaders may still have snapshots of statements that have ended.
     pub has_retained_snapshots: bool,
     pub savepoints: Vec<Savepoint>,
-    /// Whether the routines run for the existing rows of a schema change, and so cannot run statements.
+    /// Whether the routines run for the existing rows of a schema change, and so cannot run
+    /// statements.
     pub is_in_schema_change: bool,
     /// Whether the outermost statements stand for the row changes of a publisher.
     pub is_applying_changes: bool,

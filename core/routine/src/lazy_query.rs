@@ -86,8 +86,8 @@ impl RoutineContext<'_> {
         }
     }
 
-    /// Sends at least `wanted` further rows of `query` to `rows`, or fewer at its end. Returns their
-    /// number.
+    /// Sends at least `wanted` further rows of `query` to `rows`, or fewer at its end. Returns
+    /// their number.
     fn fetch_lazy(
         &mut self,
         query: &mut OpenQuery,

@@ -35,8 +35,8 @@ impl RoutineContext<'_> {
         Ok(())
     }
 
-    /// Writes all pending changes, but postpones those of `procedural` to a table in which one of them
-    /// has met a duplicate key. Returns whether any are postponed.
+    /// Writes all pending changes, but postpones those of `procedural` to a table in which one of
+    /// them has met a duplicate key. Returns whether any are postponed.
     pub(crate) fn write_or_postpone(&mut self, procedural: &Arc<Prepared>) -> SqlResult<bool> {
         self.take_snapshots()?;
         let mut waiting = Vec::new();

@@ -248,9 +248,10 @@ impl RoutineContext<'_> {
         Some(SqlError::new(SqlState::ObjectInUse, message))
     }
 
-    /// Converts the encoded `rows` for the schema change `prepared`. Its functions can run queries, which
-    /// see the old tables, but cannot write, because the change has not copied all rows yet. As in PostgreSQL,
-    /// those of an index run as the owner of the table, who may have written them.
+    /// Converts the encoded `rows` for the schema change `prepared`. Its functions can run queries,
+    /// which see the old tables, but cannot write, because the change has not copied all rows yet.
+    /// As in PostgreSQL, those of an index run as the owner of the table, who may have written
+    /// them.
     pub fn convert_rows(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -405,7 +406,8 @@ impl RoutineContext<'_> {
         Ok(())
     }
 
-    /// Records whether the user code's `statement` may write to a table that a running statement changes.
+    /// Records whether the user code's `statement` may write to a table that a running statement
+    /// changes.
     pub(crate) fn note_writes(&mut self, statement: &Prepared) {
         let is_written = |table: &TableRef| {
             let mut tables = table.partitioning.ancestors.iter().chain([&table.id]);
@@ -507,7 +509,8 @@ impl CatalogFunctions for Callbacks<'_, '_> {
             }
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
             _ => {
-                // A trigger's condition is not part of the plan, which may thus have been delegated.
+                // A trigger's condition is not part of the plan, which may thus have been
+                // delegated.
                 if basalt_expr::reads_connection(&function.name) {
                     self.routine_context.borrow_mut().require_session()?;
                 }

@@ -238,8 +238,8 @@ impl RoutineContext<'_> {
         Ok(output.expect("only an interrupt ends a wait early"))
     }
 
-    /// Makes the following `INSERT`, `UPDATE` and `DELETE` statements fire only row triggers, as the
-    /// changes of a subscription do. The statements of those triggers are not affected.
+    /// Makes the following `INSERT`, `UPDATE` and `DELETE` statements fire only row triggers, as
+    /// the changes of a subscription do. The statements of those triggers are not affected.
     pub fn omit_statement_triggers(&mut self) {
         self.frames.is_applying_changes = true;
     }
@@ -586,7 +586,8 @@ impl RoutineContext<'_> {
     ) -> SqlResult<u64> {
         assert!(!self.frames.has_committed_early, "a statement follows the commit");
         if self.frames.is_in_schema_change && !only_reads(prepared) {
-            // No handler may catch this error, because it would store a value that PostgreSQL does not.
+            // No handler may catch this error, because it would store a value that PostgreSQL does
+            // not.
             let error = SqlError::unsupported(
                 "changing or locking rows in a function that a schema change calls for existing rows",
             );
@@ -666,7 +667,8 @@ impl RoutineContext<'_> {
         transaction.involves_only(self.engine.own_group())
     }
 
-    /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new transaction.
+    /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new
+    /// transaction.
     fn run_compound(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
         self.begin(false);
         let done = self.execute(prepared, params, &mut NullSink);

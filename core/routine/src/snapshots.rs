@@ -111,8 +111,9 @@ impl<'h> RoutineContext<'h> {
         }
     }
 
-    /// Runs a batch of a `COPY` with the `snapshot` that all its batches share. Earlier batches cannot
-    /// run again, so that is a global snapshot, which only a read by the statement itself would take.
+    /// Runs a batch of a `COPY` with the `snapshot` that all its batches share. Earlier batches
+    /// cannot run again, so that is a global snapshot, which only a read by the statement itself
+    /// would take.
     pub(crate) fn with_shared_snapshot<T>(
         &mut self,
         snapshot: &mut Option<StatementSnapshot>,
@@ -151,8 +152,8 @@ impl<'h> RoutineContext<'h> {
         })
     }
 
-    /// Runs one fetch of a cursor on its `snapshot`. Earlier fetches cannot run again, so there is no
-    /// restart.
+    /// Runs one fetch of a cursor on its `snapshot`. Earlier fetches cannot run again, so there is
+    /// no restart.
     pub(crate) fn with_cursor_snapshot<T>(
         &mut self,
         snapshot: &mut StatementSnapshot,

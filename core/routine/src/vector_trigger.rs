@@ -1,7 +1,7 @@
 //! The trigger functions `tsvector_update_trigger` and `tsvector_update_trigger_column`.
 //!
-//! Their arguments are the `tsvector` column, the configuration or the column that holds it, and the
-//! columns with the text.
+//! Their arguments are the `tsvector` column, the configuration or the column that holds it, and
+//! the columns with the text.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::VECTOR_TRIGGER_COLUMN;

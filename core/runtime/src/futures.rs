@@ -59,8 +59,8 @@ where
 
 /// Returns a future that owns `first` and `second`, and calls `poll` with them when it is polled.
 ///
-/// An `async` function could do the same, but it would have room for each argument twice, before and
-/// after pinning it. Nested combinators would then double the size of a task at every level.
+/// An `async` function could do the same, but it would have room for each argument twice, before
+/// and after pinning it. Nested combinators would then double the size of a task at every level.
 #[inline]
 pub fn combine<A, B, T>(
     first: A,

@@ -4,8 +4,8 @@
 //! A host owns the clocks, sockets and files. In production it is `net`, on pinned tokio threads,
 //! and in tests it is the simulator. The host calls the instance with one [`Event`] at a time and
 //! executes the [`Effect`]s that it returns. Nothing else crosses the interface. The host's
-//! guarantees are documented on each event and effect, and [`host_contract`] and the conformance test
-//! check every host against them.
+//! guarantees are documented on each event and effect, and [`host_contract`] and the conformance
+//! test check every host against them.
 //!
 //! # Modules
 //!

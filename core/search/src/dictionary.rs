@@ -214,8 +214,8 @@ impl Chain {
 
 /// The chain of each type of token in a user-defined configuration.
 ///
-/// Each byte is 0 for a type that is not indexed, 1 for `simple`, or 2 plus the number of a language,
-/// and may have the bit [`REMOVES_ACCENTS`]. The catalog stores these numbers.
+/// Each byte is 0 for a type that is not indexed, 1 for `simple`, or 2 plus the number of a
+/// language, and may have the bit [`REMOVES_ACCENTS`]. The catalog stores these numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mapping([u8; TokenKind::ALL.len()]);
 

@@ -1,5 +1,5 @@
-//! `ts_headline`: an excerpt of a document in which the words of a query are highlighted (PostgreSQL
-//! manual, "Highlighting Results").
+//! `ts_headline`: an excerpt of a document in which the words of a query are highlighted
+//! (PostgreSQL manual, "Highlighting Results").
 //!
 //! Candidates are the *covers*, which are the shortest runs of tokens that satisfy the query. By
 //! default, each is adjusted to the wanted length and the best one is shown. With `MaxFragments`,
@@ -239,7 +239,8 @@ impl Highlighter<'_> {
         Ok(())
     }
 
-    /// Extends `run` in both directions to `MaxWords` words, up to the items that are shown already.
+    /// Extends `run` in both directions to `MaxWords` words, up to the items that are shown
+    /// already.
     fn stretch(&self, mut run: Run) -> Run {
         let (max_words, Run { first, last, .. }) = (self.options.max_words, run);
         let halfway = run.words + (max_words - run.words) / 2;

@@ -164,8 +164,8 @@ impl Ranking {
     }
 
     /// Returns `ts_rank_cd`, which grows with the number and density of the document's *covers*,
-    /// the shortest excerpts that satisfy the query (Clarke, Cormack and Tudhope, "Relevance Ranking
-    /// for One to Three Term Queries").
+    /// the shortest excerpts that satisfy the query (Clarke, Cormack and Tudhope, "Relevance
+    /// Ranking for One to Three Term Queries").
     pub fn cover_density(
         self,
         vector: Vector<'_>,

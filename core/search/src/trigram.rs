@@ -13,8 +13,8 @@ pub type Trigram = [char; 3];
 /// The cost of extracting and sorting the trigram of one character.
 const STEPS_PER_CHARACTER: usize = 30;
 
-/// Appends the trigrams of a text in order. `None` stands for any number of unknown characters, next
-/// to which a word may continue.
+/// Appends the trigrams of a text in order. `None` stands for any number of unknown characters,
+/// next to which a word may continue.
 fn extract(text: impl Iterator<Item = Option<char>>, out: &mut Vec<Trigram>) {
     // The two characters before the next one, as far as they are known.
     let mut window = [Some(' '); 2];
@@ -50,8 +50,8 @@ pub fn trigrams(text: &str) -> Vec<Trigram> {
     sorted(in_order(text))
 }
 
-/// Returns the trigrams of `text` as `show_trgm` does, which shows a checksum for those that are not
-/// ASCII.
+/// Returns the trigrams of `text` as `show_trgm` does, which shows a checksum for those that are
+/// not ASCII.
 pub fn show(text: &str, budget: &dyn Budget) -> Result<Vec<String>> {
     budget.charge(2 * STEPS_PER_CHARACTER * text.len())?;
     let compact = |trigram: Trigram| {

@@ -22,8 +22,8 @@ use crate::listen_notify::Notification;
 use crate::output_queue::{CommitBarrier, OutputSegment};
 use crate::spooled_rows::SpooledRows;
 
-/// The detail with which a draining instance closes a session. Drivers rely on this text to repeat a
-/// request that has crossed the error.
+/// The detail with which a draining instance closes a session. Drivers rely on this text to repeat
+/// a request that has crossed the error.
 const DRAINED_DETAIL: &str = "The session was idle, and no further request was executed.";
 
 /// The size at which buffered replies are moved to the output queue while more are being written.

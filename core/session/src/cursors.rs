@@ -1,10 +1,10 @@
 //! SQL cursors, which fetch the rows of a query incrementally in either direction.
 //!
-//! The query reads the snapshot of its `DECLARE`, and its result is kept until the cursor is closed.
-//! The cursor is therefore insensitive to later changes, and any row can be fetched again. A large
-//! query stays [suspended](crate::producer) between fetches. Rows are locked, and volatile
-//! functions run, [only](crate::lazy_query) when the rows are first fetched. A cursor is positioned before the first
-//! row, on a row, or after the last row:
+//! The query reads the snapshot of its `DECLARE`, and its result is kept until the cursor is
+//! closed. The cursor is therefore insensitive to later changes, and any row can be fetched again.
+//! A large query stays [suspended](crate::producer) between fetches. Rows are locked, and volatile
+//! functions run, [only](crate::lazy_query) when the rows are first fetched. A cursor is positioned
+//! before the first row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR
@@ -83,8 +83,8 @@ pub(super) struct Cursor {
     pub opening: Option<Box<Opening>>,
     /// The number of rows that fetches have asked for.
     pub requested: usize,
-    /// The state of the session at the first fetch, or until then at the opening. It is `None` for a
-    /// cursor that was declared outside a transaction.
+    /// The state of the session at the first fetch, or until then at the opening. It is `None` for
+    /// a cursor that was declared outside a transaction.
     pub early_settings: Option<Box<EarlySettings>>,
     pub current_key: KeyState,
 }
@@ -152,7 +152,8 @@ impl ValueRows {
         ValueRows { rows: Vec::new(), discarded: 0, memory, kept: 0 }
     }
 
-    /// Discards the rows before row `number` if the rows take much memory, and returns whether it has.
+    /// Discards the rows before row `number` if the rows take much memory, and returns whether it
+    /// has.
     pub(crate) fn discard_before(&mut self, number: usize) -> bool {
         let count = number.saturating_sub(self.discarded + 1).min(self.rows.len());
         if count == 0 || self.memory.used() <= SCROLLABLE_BYTES_MAX {
@@ -325,8 +326,8 @@ impl Cursors {
     /// `name` is positioned.
     ///
     /// # Errors
-    /// 34000 if the cursor does not exist, 24000 if it is on no such row, and 0A000 if its query has
-    /// no locking clause or the key may belong to another row.
+    /// 34000 if the cursor does not exist, 24000 if it is on no such row, and 0A000 if its query
+    /// has no locking clause or the key may belong to another row.
     pub(crate) fn current_key(
         &self,
         name: &Datum,

@@ -1,8 +1,8 @@
 //! `pg_export_snapshot()` and `SET TRANSACTION SNAPSHOT`, with which several sessions read the same
 //! snapshot, as in `pg_dump --jobs`.
 //!
-//! A snapshot's identifier consists of the id of the transaction that exported it and the OID of its
-//! database, so it is valid on every instance until that transaction ends.
+//! A snapshot's identifier consists of the id of the transaction that exported it and the OID of
+//! its database, so it is valid on every instance until that transaction ends.
 
 use basalt_base::{DatabaseId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 
@@ -10,8 +10,8 @@ use crate::context::SessionContext;
 use crate::settings::Settings;
 use crate::transaction::Transaction;
 
-/// Returns the identifier of the snapshot of the session `context`. Outside a transaction block, the
-/// snapshot ends with the statement, so the identifier names no transaction.
+/// Returns the identifier of the snapshot of the session `context`. Outside a transaction block,
+/// the snapshot ends with the statement, so the identifier names no transaction.
 pub fn identifier(context: &SessionContext) -> String {
     identifier_of(
         context.transaction.as_deref().map(Transaction::export_snapshot),

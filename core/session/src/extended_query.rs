@@ -82,7 +82,8 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Returns the domains among the parameter `types` that the client has declared, if there are any.
+    /// Returns the domains among the parameter `types` that the client has declared, if there are
+    /// any.
     pub(super) fn parameter_domains(&self, types: Oids<'_>) -> Option<ParameterDomains> {
         let mut domains = Vec::new();
         for (at, oid) in types.iter().enumerate().filter(|(_, oid)| *oid >= TableId::FIRST_USER.0) {
@@ -114,7 +115,8 @@ impl<E: Engine> Session<E> {
     }
 
     /// Returns the type for a parameter OID that the client has declared, or the base type of a
-    /// domain. A type that this instance does not know yet is inferred from the parameter's context.
+    /// domain. A type that this instance does not know yet is inferred from the parameter's
+    /// context.
     pub(super) fn parameter_type(&self, oid: u32) -> SqlResult<SqlType> {
         if oid == 0 {
             return Ok(SqlType::Unknown);

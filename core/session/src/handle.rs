@@ -330,7 +330,8 @@ impl SessionShared {
         }
     }
 
-    /// Ends the session if its transaction's timer has expired. Otherwise the timer wakes `context`.
+    /// Ends the session if its transaction's timer has expired. Otherwise the timer wakes
+    /// `context`.
     pub fn poll_transaction_timer(&self, context: &mut std::task::Context<'_>) {
         let mut timer = self.transaction_timer.borrow_mut();
         if timer.take_if(|timer| std::pin::Pin::new(timer).poll(context).is_ready()).is_some() {

@@ -58,8 +58,8 @@ pub(crate) struct LazyQuery {
     pub state: Box<OpenQuery>,
 }
 
-/// Returns the lazy plan of `query`, or `None` if all of its rows can be computed at once. `count` is
-/// the number of rows that are certain to be fetched before any other statement runs.
+/// Returns the lazy plan of `query`, or `None` if all of its rows can be computed at once. `count`
+/// is the number of rows that are certain to be fetched before any other statement runs.
 ///
 /// # Errors
 /// The errors of planning.

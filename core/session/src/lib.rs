@@ -11,9 +11,9 @@
 //! ```
 //!
 //! The reply to a write is produced as soon as the write is appended to the log, but it is released
-//! only when that log position commits ([`output_queue`]). Meanwhile the session continues with the next
-//! message, so pipelined writes share a commit. A statement that must run on another instance, or
-//! that runs for long, waits for the earlier commits first.
+//! only when that log position commits ([`output_queue`]). Meanwhile the session continues with the
+//! next message, so pipelined writes share a commit. A statement that must run on another instance,
+//! or that runs for long, waits for the earlier commits first.
 //!
 //! # Modules
 //!

@@ -171,8 +171,8 @@ async fn log_in<E: Engine>(
         LoginMethod::Scram => {
             challenge(client, engine, &user, found.as_ref());
             let item = client.next(engine).await;
-            // Check only now, because a client can open many exchanges before its first failure. The
-            // verdict on the password is still in the buffer, and must not reach the client.
+            // Check only now, because a client can open many exchanges before its first failure.
+            // The verdict on the password is still in the buffer, and must not reach the client.
             if let Err(error) = engine.check_lockout(&attempt) {
                 client.out.truncate(0);
                 client.fatal(&error);
@@ -192,7 +192,8 @@ async fn log_in<E: Engine>(
         (Some(other), _) => return unexpected_event(client, &other),
         (None, _) => {}
     }
-    // Disconnecting without a response is not a failure: psql does so before it prompts for the password.
+    // Disconnecting without a response is not a failure: psql does so before it prompts for the
+    // password.
     if let Some(error) = &client.fatal_error {
         engine.login_ended(&attempt, Some(error));
     }

@@ -1,7 +1,7 @@
 //! The domains that a client declares as the types of a statement's parameters.
 //!
-//! Values have only base types, so the statement is planned with those. As in PostgreSQL, a value is
-//! checked against its domain when it is bound, whether or not the statement uses it.
+//! Values have only base types, so the statement is planned with those. As in PostgreSQL, a value
+//! is checked against its domain when it is bound, whether or not the statement uses it.
 
 use std::rc::Rc;
 

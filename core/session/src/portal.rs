@@ -77,7 +77,8 @@ impl Statements {
         Ok(())
     }
 
-    /// Records the `domains` of the parameters of the statement `name`, which has just been inserted.
+    /// Records the `domains` of the parameters of the statement `name`, which has just been
+    /// inserted.
     pub(crate) fn set_domains(&mut self, name: &str, domains: ParameterDomains) {
         match Rc::make_mut(&mut self.named).get_mut(truncate_name(name)) {
             Some(named) => named.domains = Some(domains),

@@ -144,7 +144,8 @@ impl Channel {
     /// and returns its outcome.
     ///
     /// # Errors
-    /// The error of `interrupt`, or of storing the rows. The producer is then canceled and has ended.
+    /// The error of `interrupt`, or of storing the rows. The producer is then canceled and has
+    /// ended.
     async fn fill(
         &self,
         rows: &mut SpooledRows,

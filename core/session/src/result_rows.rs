@@ -139,8 +139,8 @@ impl<'a> RowWriter<'a> {
         }
     }
 
-    /// Makes the writer move each full block of rows from its buffer to `rows`, up to `limit` bytes.
-    /// The buffer then ends up with only the last rows of a large result.
+    /// Makes the writer move each full block of rows from its buffer to `rows`, up to `limit`
+    /// bytes. The buffer then ends up with only the last rows of a large result.
     pub(crate) fn with_overflow(self, rows: &'a mut SpooledRows, limit: usize) -> RowWriter<'a> {
         RowWriter { overflow: Some(Overflow { rows, limit }), ..self }
     }
@@ -160,8 +160,8 @@ impl<'a> RowWriter<'a> {
         self.rows
     }
 
-    /// Returns the size in bytes of the rows that [`RowWriter::release`] would pass on, or `None` if
-    /// there is no overflow or it has rows on disk.
+    /// Returns the size in bytes of the rows that [`RowWriter::release`] would pass on, or `None`
+    /// if there is no overflow or it has rows on disk.
     pub(crate) fn releasable_bytes(&self) -> Option<usize> {
         let Overflow { rows, .. } = self.overflow.as_ref().filter(|of| of.rows.is_in_memory())?;
         Some(rows.bytes() + self.out.len() - self.start)

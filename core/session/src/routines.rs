@@ -42,7 +42,8 @@ pub struct SessionRoutines {
     pub transition_tables: RefCell<PagedTables>,
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
-    /// Whether a procedure has begun a transaction for which `transaction_timeout` has yet to start.
+    /// Whether a procedure has begun a transaction for which `transaction_timeout` has yet to
+    /// start.
     pub has_new_transaction: Cell<bool>,
     pub sequence_values: RefCell<CachedValues>,
     /// The catalog changes of the running command, or `None` unless it has event triggers.

@@ -33,8 +33,8 @@ pub struct SessionLimits {
     pub input_bytes: usize,
     /// The largest amount of unsent output, above which the next message waits.
     pub output_bytes: usize,
-    /// The maximum size of the result rows that are being encoded, and thus of one row. A larger one
-    /// fails with SQLSTATE 54000.
+    /// The maximum size of the result rows that are being encoded, and thus of one row. A larger
+    /// one fails with SQLSTATE 54000.
     pub result_bytes: usize,
     /// The maximum number of named prepared statements. More fail with SQLSTATE 53400.
     pub statements: usize,

@@ -1,9 +1,9 @@
 //! Session settings (run-time parameters): `SET`, `SHOW`, `RESET` and `ParameterStatus` reporting.
 //!
-//! [`definitions`] lists each setting with its name, default and accepted values. A value comes from the
-//! table's default, the startup packet or `SET`, in increasing order of precedence. `RESET`
-//! restores the startup value. `SET LOCAL` lasts until the end of the transaction, and a rollback
-//! reverts every `SET` made in the transaction.
+//! [`definitions`] lists each setting with its name, default and accepted values. A value comes
+//! from the table's default, the startup packet or `SET`, in increasing order of precedence.
+//! `RESET` restores the startup value. `SET LOCAL` lasts until the end of the transaction, and a
+//! rollback reverts every `SET` made in the transaction.
 //!
 //! A value that PostgreSQL accepts but Basalt cannot honor is rejected with SQLSTATE 0A000 instead
 //! of being ignored. The exception is an unsupported `client_encoding` in the startup packet,
@@ -627,7 +627,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Executes `RESET ALL`, which resets everything except the user, the role and the transaction modes.
+    /// Executes `RESET ALL`, which resets everything except the user, the role and the transaction
+    /// modes.
     pub fn reset_all(&mut self) {
         self.reset_matching(|name| !is_identity(name));
     }

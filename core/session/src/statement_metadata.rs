@@ -31,8 +31,8 @@ pub(super) fn notice(sql: &str, prepared: &Prepared) -> Notice {
 }
 
 /// Fails with SQLSTATE 42999 if the plan `new` has another routing key than the plan `old` of the
-/// same statement, or is no longer safe to repeat. Other schema changes leave the driver's metadata valid, and picopyn would pass
-/// the error on to the application.
+/// same statement, or is no longer safe to repeat. Other schema changes leave the driver's metadata
+/// valid, and picopyn would pass the error on to the application.
 pub(super) fn check_unchanged(old: &Prepared, new: &Prepared) -> SqlResult<()> {
     let message = if old.routing_key() != new.routing_key() {
         "the distribution key of the prepared statement has changed"

@@ -10,7 +10,8 @@
 //! | others, at `READ COMMITTED` | each leader retains the snapshot and its reads in a slot |
 //!
 //! A retained snapshot behaves like that of a read-only serializable transaction. If its reads on
-//! several replica sets stop agreeing, the client statement restarts, in the end on a global snapshot.
+//! several replica sets stop agreeing, the client statement restarts, in the end on a global
+//! snapshot.
 
 use std::rc::{Rc, Weak};
 

@@ -1,8 +1,8 @@
 //! The reporting of each client statement to the engine, for `pg_stat_statements` and the slow
 //! statement log.
 //!
-//! Only the client's own session reports a statement, so it counts once, however often it is retried
-//! and however many instances take part in it.
+//! Only the client's own session reports a statement, so it counts once, however often it is
+//! retried and however many instances take part in it.
 
 use std::time::Duration;
 
@@ -58,7 +58,8 @@ impl<E: Engine> Session<E> {
         text: &str,
         result: &SqlResult<()>,
     ) {
-        // As in PostgreSQL, `EXECUTE` counts as the statement that it names, and `PREPARE` not at all.
+        // As in PostgreSQL, `EXECUTE` counts as the statement that it names, and `PREPARE` not at
+        // all.
         let named;
         let (prepared, text) = match &prepared.plan {
             Plan::Session(SessionStmt::Execute { name, explain: None, .. }) => {

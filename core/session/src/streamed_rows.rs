@@ -1,8 +1,8 @@
 //! Results whose first rows leave the statement while it is still running.
 //!
-//! A statement may restart at any time, so its rows are normally buffered until it ends. Between the
-//! time slices of a large query, the engine can instead [release](RowSink::release) the rows so far
-//! to an [`Outlet`], and wait while that has no room. The query can then no longer restart.
+//! A statement may restart at any time, so its rows are normally buffered until it ends. Between
+//! the time slices of a large query, the engine can instead [release](RowSink::release) the rows so
+//! far to an [`Outlet`], and wait while that has no room. The query can then no longer restart.
 
 use std::task::Poll;
 

@@ -78,8 +78,8 @@ impl TempTables {
         std::mem::take(&mut self.pending_statements)
     }
 
-    /// Queues the `ON COMMIT` actions of the temporary tables at the end of a transaction, including
-    /// a single-statement one. Unless `is_committed`, forgets the tables that it created.
+    /// Queues the `ON COMMIT` actions of the temporary tables at the end of a transaction,
+    /// including a single-statement one. Unless `is_committed`, forgets the tables that it created.
     pub fn end_transaction(&mut self, is_committed: bool) {
         let pending = &mut self.pending_statements;
         self.tables.retain_mut(|table| {

@@ -152,8 +152,9 @@ pub struct Transaction {
     /// did so from another replica set.
     pub unlocked_sequences: RefCell<BTreeMap<TableId, basalt_base::CatalogVersion>>,
     pub followers: RefCell<TransactionFollowers>,
-    /// Whether all writers prepare at the same time, even if the transaction is large. Each must then
-    /// finish before the others give it up as in doubt, which also ends a deadlock over its tables.
+    /// Whether all writers prepare at the same time, even if the transaction is large. Each must
+    /// then finish before the others give it up as in doubt, which also ends a deadlock over its
+    /// tables.
     pub prepares_concurrently: Cell<bool>,
     /// Whether a batch has committed all work of this transaction, under another ID. No statement
     /// may follow, and a later error must not be reported as a rollback.
@@ -382,8 +383,8 @@ impl Transaction {
         contacted.iter().copied().filter(|group| !parts.contains_key(group)).collect()
     }
 
-    /// Returns a snapshot with the writes of the completed statements. `extent` applies only at READ
-    /// COMMITTED.
+    /// Returns a snapshot with the writes of the completed statements. `extent` applies only at
+    /// READ COMMITTED.
     pub fn new_snapshot(&self, extent: SnapshotExtent) -> StatementSnapshot {
         let slots = &mut *self.snapshot_slots.borrow_mut();
         let slot = self.is_read_committed().then(|| slots.allocate());
@@ -610,8 +611,9 @@ impl Transaction {
         self.next_attempt();
     }
 
-    /// Like [`Transaction::roll_back_to`], but keeps the locks of the later statements, including one
-    /// that has just failed. They still count as completed, although no participant has executed them.
+    /// Like [`Transaction::roll_back_to`], but keeps the locks of the later statements, including
+    /// one that has just failed. They still count as completed, although no participant has
+    /// executed them.
     pub fn roll_back_keeping_locks(&self, done: u64) {
         let next = self.completed_statements.get() + 1;
         self.roll_back_to(done);
@@ -686,8 +688,8 @@ impl Transaction {
         self.shared_snapshot.replace(Some(shared));
     }
 
-    /// Makes the next statements read the snapshot of the first query, if there has been one and the
-    /// transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
+    /// Makes the next statements read the snapshot of the first query, if there has been one and
+    /// the transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
     pub fn keep_snapshot(&self) {
         let has_only_read =
             !self.has_left_snapshot.get() && !self.has_changed_database() && !self.has_locked();
@@ -709,10 +711,10 @@ impl Transaction {
         self.has_rolled_back.set(true);
     }
 
-    /// Ends the use of a shared or kept snapshot, if there is one, so that the transaction can write
-    /// or lock rows. After `SET TRANSACTION SNAPSHOT`, the participants keep their copies of it.
-    /// Otherwise they check that the rows that they have served are still current, and move to the
-    /// present.
+    /// Ends the use of a shared or kept snapshot, if there is one, so that the transaction can
+    /// write or lock rows. After `SET TRANSACTION SNAPSHOT`, the participants keep their copies of
+    /// it. Otherwise they check that the rows that they have served are still current, and move to
+    /// the present.
     #[inline]
     pub fn leave_shared_snapshot(&self) {
         self.has_left_snapshot.set(true);
@@ -834,14 +836,14 @@ impl Transaction {
         self.copy.set(Some(retained));
     }
 
-    /// Lets the next statement load its rows directly, if it is a plain `INSERT`. `retained` is as for
-    /// [`Transaction::begin_copy`].
+    /// Lets the next statement load its rows directly, if it is a plain `INSERT`. `retained` is as
+    /// for [`Transaction::begin_copy`].
     pub fn allow_direct_load(&self, retained: u64) {
         self.direct_load.set(Some((self.completed_statements.get(), retained)));
     }
 
-    /// Returns the number of statements after which `prepared`, the current statement, may store its
-    /// rows irrevocably in any new storage. Returns `None` if it may not do so at all.
+    /// Returns the number of statements after which `prepared`, the current statement, may store
+    /// its rows irrevocably in any new storage. Returns `None` if it may not do so at all.
     pub fn direct_load_after(&self, prepared: &Prepared) -> Option<u64> {
         if prepared.access.has_packed_rows {
             return self.copy.get();
@@ -903,8 +905,8 @@ impl Transaction {
         Timestamp(self.clock.get().0.saturating_add(self.stamp_room.get()))
     }
 
-    /// Raises [`Transaction::clock`] by `room`, to leave positions in the change feed for the changes
-    /// of one participant.
+    /// Raises [`Transaction::clock`] by `room`, to leave positions in the change feed for the
+    /// changes of one participant.
     pub fn leave_room(&self, room: u64) {
         self.stamp_room.update(|total| total.saturating_add(room));
     }

@@ -295,7 +295,8 @@ impl<E: Engine> Session<E> {
     /// Checks that a planned statement may run in the current block.
     ///
     /// # Errors
-    /// 25P02 in a failed block, or 25001 for a statement that cannot run inside a transaction block.
+    /// 25P02 in a failed block, or 25001 for a statement that cannot run inside a transaction
+    /// block.
     pub(super) fn check_block(&mut self, prepared: &Prepared) -> SqlResult<()> {
         // Discard any channel actions left over from a failed statement.
         self.context.channels.statement_actions.borrow_mut().clear();
@@ -538,8 +539,8 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Returns the number of leading statements whose tables a savepoint or a cursor may need without
-    /// the rows of the next statement.
+    /// Returns the number of leading statements whose tables a savepoint or a cursor may need
+    /// without the rows of the next statement.
     pub(super) fn retained_statements(&self) -> u64 {
         let cursors = self.cursors();
         if cursors.active_queries().chain(self.portals.active_queries()).next().is_some() {

@@ -152,12 +152,14 @@ impl BucketCopy {
         self.tables.get(&table).map(|copy| copy.version)
     }
 
-    /// Adds the next rows to `batch` until it has `rows_max` of them or must wait for the disk, after
-    /// which the same batch can be filled further. It can stay empty before the copy is complete.
+    /// Adds the next rows to `batch` until it has `rows_max` of them or must wait for the disk,
+    /// after which the same batch can be filled further. It can stay empty before the copy is
+    /// complete.
     pub fn fill_batch(&mut self, shard: &ShardReplica, batch: &mut RowBatch, rows_max: usize) {
         self.refresh(shard);
         let (store, examined) = (&shard.store, batch.examined);
-        // The destination applies `cleared` first, so rows from an earlier call must not survive it.
+        // The destination applies `cleared` first, so rows from an earlier call must not survive
+        // it.
         batch.rows.retain(|row| self.tables.get(&row.table).is_some_and(|copy| !copy.must_clear));
         let source = ScanSource { store, buckets: &self.buckets, changes: &self.changes, rows_max };
         for (id, copy) in &mut self.tables {
@@ -216,8 +218,8 @@ struct ScanSource<'a> {
 }
 
 impl ScanSource<'_> {
-    /// Adds the rows of `table` that follow `from` to `batch` until that is full, and returns the new
-    /// position. Skips the rows in the backlog, so that it overtakes writers that append rows.
+    /// Adds the rows of `table` that follow `from` to `batch` until that is full, and returns the
+    /// new position. Skips the rows in the backlog, so that it overtakes writers that append rows.
     fn scan(&self, table: TableId, from: &ScanProgress, batch: &mut RowBatch) -> ScanProgress {
         let ScanSource { store, buckets, rows_max, .. } = *self;
         let (Some(first), Some(last)) = (buckets.first(), buckets.last()) else {

@@ -53,8 +53,8 @@ impl IndexBuild {
         self.suspended_at_bytes.is_some()
     }
 
-    /// Indexes up to `rows` more rows, unless `store` is too close to `bytes_max`. Returns `true` if
-    /// that completed the build, in which case the store has the new definition.
+    /// Indexes up to `rows` more rows, unless `store` is too close to `bytes_max`. Returns `true`
+    /// if that completed the build, in which case the store has the new definition.
     pub fn advance(&mut self, store: &mut Store, rows: usize, bytes_max: u64) -> bool {
         let id = self.table.id;
         if let Some(bytes) = self.suspended_at_bytes {

@@ -5,12 +5,12 @@
 //! because the reply must wait for that index to commit. In a multi-statement transaction, it also
 //! records the read set.
 //!
-//! Deferred writes that have committed but are not applied yet are overlaid in the same way, from the
-//! files to which their transaction has spilled them.
+//! Deferred writes that have committed but are not applied yet are overlaid in the same way, from
+//! the files to which their transaction has spilled them.
 //!
 //! A read fails if it needs cold rows or spilled writes that are not in memory, or deferred writes
-//! of which this replica has no such files. The caller must then [take the wait](StoreReader::take_wait), and can
-//! repeat the read after it.
+//! of which this replica has no such files. The caller must then [take the
+//! wait](StoreReader::take_wait), and can repeat the read after it.
 
 mod cold;
 mod index_only;
@@ -220,8 +220,8 @@ impl<'a> StoreReader<'a> {
         StoreReader { overlay, ..self }
     }
 
-    /// Restricts the recorded reads to `columns`, so that updates of other columns do not invalidate
-    /// them.
+    /// Restricts the recorded reads to `columns`, so that updates of other columns do not
+    /// invalidate them.
     #[inline]
     pub fn with_columns(self, columns: &'a ColumnsRead) -> StoreReader<'a> {
         StoreReader { columns: Some(columns), ..self }
@@ -380,7 +380,8 @@ impl<'a> StoreReader<'a> {
         })
     }
 
-    /// Returns the timestamp at which the [overlaid writes](StoreReader::own_store) to `table` are read.
+    /// Returns the timestamp at which the [overlaid writes](StoreReader::own_store) to `table` are
+    /// read.
     fn writes_ts(&self, table: TableId) -> Timestamp {
         let own = self.overlay.filter(|_| self.unapplied_writes(table).is_none());
         own.map_or(Timestamp::MAX, |own| own.writes_ts)
@@ -419,9 +420,9 @@ impl<'a> StoreReader<'a> {
         }
     }
 
-    /// Returns the write buffer of another transaction, whose deferred writes to `table` the snapshot
-    /// includes but the store still lacks. Returns `None` if the reading transaction has writes to the
-    /// table itself, because there can be only one overlay.
+    /// Returns the write buffer of another transaction, whose deferred writes to `table` the
+    /// snapshot includes but the store still lacks. Returns `None` if the reading transaction has
+    /// writes to the table itself, because there can be only one overlay.
     #[inline(always)]
     fn unapplied_writes(&self, table: TableId) -> Option<&'a Store> {
         let shard = self.shard?;
@@ -441,7 +442,8 @@ impl<'a> StoreReader<'a> {
             && self.overlay.is_none_or(|own| own.writes.table(table).is_none())
     }
 
-    /// Fails with a wait unless the rows of `table` can be read although `shard` has unapplied writes.
+    /// Fails with a wait unless the rows of `table` can be read although `shard` has unapplied
+    /// writes.
     #[cold]
     fn check_unapplied_writes(&self, shard: &ShardReplica, table: TableId) -> SqlResult<()> {
         let has_none = |committed: &Store| committed.spilled_writes(table).is_none();
@@ -751,8 +753,9 @@ impl Reader for StoreReader<'_> {
                 basalt_runtime::sometimes!("statement: skips a locked row");
                 return Ok(false);
             }
-            // During a long scan, another transaction may have locked, changed and released the row.
-            // That need not conflict with `FOR KEY SHARE`, which leaves the change to validation.
+            // During a long scan, another transaction may have locked, changed and released the
+            // row. That need not conflict with `FOR KEY SHARE`, which leaves the change to
+            // validation.
             let store = &self.shard(table)?.store;
             if mode != RowLock::KeyShare
                 && store.is_written_after(table.id, bucket, key, self.snapshot_ts)

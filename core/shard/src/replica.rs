@@ -143,7 +143,8 @@ pub struct ShardReplica {
     uncommitted: UncommittedEntries,
     /// Committed entries that have not been applied yet. The first one follows `applied`.
     backlog: VecDeque<Entry>,
-    /// The committed entries that cannot join `backlog` until the earlier ones are read from the WAL.
+    /// The committed entries that cannot join `backlog` until the earlier ones are read from the
+    /// WAL.
     after_unloaded: Vec<Entry>,
     /// The commit index at startup. Log replay is complete once it is applied.
     replay_target: LogIndex,
@@ -498,7 +499,8 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Like [`ShardReplica::write_intents`], for intents that are [staged](Store::put_staged_intents).
+    /// Like [`ShardReplica::write_intents`], for intents that are
+    /// [staged](Store::put_staged_intents).
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -703,8 +705,8 @@ impl ShardReplica {
         reader: Option<TransactionId>,
         reads: impl Iterator<Item = (&'r ReadSet, Timestamp)> + Clone,
     ) -> Option<TransactionId> {
-        // Most transactions read a few keys, none of which has a prepared write. Their cost must not
-        // grow with the number of prepared transactions.
+        // Most transactions read a few keys, none of which has a prepared write. Their cost must
+        // not grow with the number of prepared transactions.
         let is_unwritten = |(table, bucket, key): (TableId, basalt_base::BucketId, &[u8])| {
             self.ledger.writer_of(table, bucket, key).is_none()
         };

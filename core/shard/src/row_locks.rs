@@ -18,8 +18,8 @@
 //!
 //! A transaction can need more locks than there is memory for. Beyond a threshold, its locks are
 //! therefore *escalated* to locks on all of a table's rows in one bucket, which have the same modes
-//! and an empty key. Every request for a row also waits for the holders of its bucket. There are three
-//! ways to get such a lock:
+//! and an empty key. Every request for a row also waits for the holders of its bucket. There are
+//! three ways to get such a lock:
 //!
 //! | locks | escalated | waits for |
 //! |---|---|---|
@@ -73,8 +73,9 @@ pub struct LockRequest {
     pub key: LockKey,
     pub mode: RowLock,
     pub wait: WaitPolicy,
-    /// Whether the row is about to be written. Such a lock is not escalated as it is granted, because
-    /// it can be released later, and large writers of other rows need not wait for each other.
+    /// Whether the row is about to be written. Such a lock is not escalated as it is granted,
+    /// because it can be released later, and large writers of other rows need not wait for each
+    /// other.
     pub is_for_write: bool,
 }
 
@@ -376,8 +377,8 @@ fn bucket_key(row: &LockKey) -> LockKey {
     (row.0, row.1, Key::new(&[]))
 }
 
-/// Adds the escalated `request` to the `requests` of a statement, unless they have it. Those for which
-/// `is_escalated` holds are kept at the end, in order.
+/// Adds the escalated `request` to the `requests` of a statement, unless they have it. Those for
+/// which `is_escalated` holds are kept at the end, in order.
 pub fn add_escalated<T: Ord>(requests: &mut Vec<T>, request: T, is_escalated: impl Fn(&T) -> bool) {
     basalt_runtime::sometimes!("statement: selects a whole bucket for locking");
     let start = requests.partition_point(|known| !is_escalated(known));
@@ -414,9 +415,9 @@ impl RowLocks {
         })
     }
 
-    /// Returns a request for the lock that blocks `request` because of escalation: a row lock in the
-    /// requested bucket, or the bucket lock that covers the requested row. Returns `None` if no such
-    /// lock blocks `transaction`.
+    /// Returns a request for the lock that blocks `request` because of escalation: a row lock in
+    /// the requested bucket, or the bucket lock that covers the requested row. Returns `None` if no
+    /// such lock blocks `transaction`.
     #[inline]
     fn bucket_conflict(
         &self,
@@ -474,8 +475,8 @@ impl RowLocks {
         add_escalated(requests, request, LockRequest::is_escalated);
     }
 
-    /// Returns the locks in the [group](basalt_exec::constraints::exclusion_locks) of `key` that can conflict
-    /// with it.
+    /// Returns the locks in the [group](basalt_exec::constraints::exclusion_locks) of `key` that
+    /// can conflict with it.
     fn candidate_locks(&self, key: &LockKey) -> impl Iterator<Item = (&LockKey, &Lock)> {
         let (wanted, at) = (key.2.as_slice(), |bytes: &[u8]| (key.0, key.1, Key::new(bytes)));
         let (group, Partition { first, others: locks }) =
@@ -619,9 +620,9 @@ impl RowLocks {
         self.grant(LockRequest { key: bucket_key(&request.key), ..request }, locker, false)
     }
 
-    /// Replaces the `Update` locks of `transaction` that `is_selected` accepts, given the number of the
-    /// statement that took each, with locks on their buckets. Keeps those for which it would have to
-    /// wait, or for which others are waiting.
+    /// Replaces the `Update` locks of `transaction` that `is_selected` accepts, given the number of
+    /// the statement that took each, with locks on their buckets. Keeps those for which it would
+    /// have to wait, or for which others are waiting.
     pub fn escalate_if(
         &mut self,
         transaction: TransactionId,
@@ -684,8 +685,8 @@ impl RowLocks {
         None
     }
 
-    /// Grants `requests`, which were found to have no conflict. Panics if one conflicts with another
-    /// holder of its row.
+    /// Grants `requests`, which were found to have no conflict. Panics if one conflicts with
+    /// another holder of its row.
     pub fn acquire(&mut self, requests: impl IntoIterator<Item = LockRequest>, locker: Locker) {
         self.finish_release(locker.id);
         let conflict = requests.into_iter().find_map(|request| self.grant_one(request, locker));
@@ -708,8 +709,8 @@ impl RowLocks {
         self.rows.get(key)?.mode_of(transaction)
     }
 
-    /// Returns the strongest mode in which `transaction` has locked the bucket of the row `key`, if it
-    /// has.
+    /// Returns the strongest mode in which `transaction` has locked the bucket of the row `key`, if
+    /// it has.
     pub fn bucket_mode_held(&self, key: &LockKey, transaction: TransactionId) -> Option<RowLock> {
         self.has_bucket_locks.then(|| self.mode_held(&bucket_key(key), transaction))?
     }

@@ -27,7 +27,8 @@ pub const NO_STORAGE: TableId = TableId(0);
 pub struct ShardDraft {
     /// The index of the ring entry that opened the draft.
     pub opened_at: LogIndex,
-    /// The stored tables that exist only for the draft, or that have extra columns or indexes for it.
+    /// The stored tables that exist only for the draft, or that have extra columns or indexes for
+    /// it.
     pub tables: BTreeSet<TableId>,
     /// The tables that are [`FENCED`] until the draft is decided, each with the ID of the storage
     /// that has its rows if the draft commits, or with [`NO_STORAGE`].
@@ -49,8 +50,8 @@ impl ShardDraft {
         fenced.filter(|(table, storage)| table != storage && *storage != NO_STORAGE)
     }
 
-    /// Returns the tables whose stored rows are discarded if the draft commits, because it rewrites,
-    /// truncates or drops them.
+    /// Returns the tables whose stored rows are discarded if the draft commits, because it
+    /// rewrites, truncates or drops them.
     pub fn discarded_tables(&self) -> impl Iterator<Item = TableId> {
         self.fenced.iter().filter(|(table, storage)| table != storage).map(|(table, _)| *table)
     }
@@ -68,7 +69,8 @@ pub enum StorageOp {
     /// already have every index of the definition.
     PutTable(TableRef),
     DropTable(TableId),
-    /// Changes a table's definition and replaces its rows with those of `storage`, which is removed.
+    /// Changes a table's definition and replaces its rows with those of `storage`, which is
+    /// removed.
     SwapIn {
         table: TableRef,
         storage: TableId,

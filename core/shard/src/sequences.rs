@@ -148,8 +148,8 @@ fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
     [Datum::Int8(at.last), Datum::Int8(left), Datum::Bool(at.is_called), Datum::Oid(table.id.0)]
 }
 
-/// Returns the logged state of a sequence in the table `storage`, and the index of the entry that wrote it. Without a row,
-/// returns the start value and index 0.
+/// Returns the logged state of a sequence in the table `storage`, and the index of the entry that
+/// wrote it. Without a row, returns the start value and index 0.
 fn logged_value(
     shard: &ShardReplica,
     storage: TableId,
@@ -247,7 +247,8 @@ impl Sequences {
         self.open.get(&id).map_or(LogIndex(0), |open| open.logged)
     }
 
-    /// Drops the cached state of the relation `id`, whose row is being replaced by another cluster's.
+    /// Drops the cached state of the relation `id`, whose row is being replaced by another
+    /// cluster's.
     pub fn forget(&mut self, id: TableId) {
         self.open.remove(&id);
     }

@@ -528,7 +528,8 @@ impl OpenTransaction {
     }
 }
 
-/// Returns the timestamp at which the statement of `progress` reads its transaction's buffered writes.
+/// Returns the timestamp at which the statement of `progress` reads its transaction's buffered
+/// writes.
 pub fn own_writes_ts(progress: &TransactionProgress) -> Timestamp {
     writes_ts_after(progress.snapshot.command_id)
 }

@@ -1,9 +1,9 @@
 //! Applies another cluster's [stream](super::stream) to this one.
 //!
 //! Batches are applied in ordinary distributed transactions, below the level of SQL: no trigger
-//! fires and no constraint is checked, because the stream has the source's results. Each transaction
-//! also compares and replaces one *progress row*, so a batch takes effect exactly once, even if two
-//! appliers run or the outcome of a commit is unknown.
+//! fires and no constraint is checked, because the stream has the source's results. Each
+//! transaction also compares and replaces one *progress row*, so a batch takes effect exactly once,
+//! even if two appliers run or the outcome of a commit is unknown.
 
 use basalt_base::codec::{FormatVersion, Reader};
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
@@ -99,8 +99,9 @@ impl<'a> Applier<'a> {
         Ok(ring.catalog.databases.table(id).filter(needs_order).cloned())
     }
 
-    /// Returns the position that the owner's last transaction has recorded, if any. This transaction
-    /// commits only if that is still current. The instance must have caught up with the ring.
+    /// Returns the position that the owner's last transaction has recorded, if any. This
+    /// transaction commits only if that is still current. The instance must have caught up with the
+    /// ring.
     pub async fn position(&self) -> SqlResult<Option<Bytes>> {
         self.read_value(PROGRESS_ROW).await
     }
@@ -162,8 +163,8 @@ impl<'a> Applier<'a> {
     /// Applies the messages of a batch, except the transactions with stamps above `until`.
     ///
     /// # Errors
-    /// `55000` if this cluster's schema has diverged from the source's, `08P01` or `XX001` for invalid
-    /// messages, or any error of a write or a schema change.
+    /// `55000` if this cluster's schema has diverged from the source's, `08P01` or `XX001` for
+    /// invalid messages, or any error of a write or a schema change.
     pub async fn apply(&mut self, changes: Bytes, until: Timestamp) -> SqlResult<()> {
         let mut r = Reader::new(changes, "replication stream");
         while r.remaining() > 0 {

@@ -1,8 +1,8 @@
 //! Restores one database of a backup into a cluster that may be in use.
 //!
 //! The catalog cannot follow the backup's stream, as it does in an empty cluster. Instead, the
-//! database is [created](basalt_catalog::ddl::restore) with its final definitions, and then gets only
-//! the stream's rows:
+//! database is [created](basalt_catalog::ddl::restore) with its final definitions, and then gets
+//! only the stream's rows:
 //!
 //! ```text
 //!   Survey each batch ─► Create ─► Apply and Load, in the order of the stream ─► Finish
@@ -104,8 +104,8 @@ async fn find(client: SlotClient<'_>, name: &str) -> SqlResult<Option<RestoredDa
     }))
 }
 
-/// Begins a transaction of `restore`. Fails with `55000` if that has no progress table, which is not
-/// part of a backup or a live copy.
+/// Begins a transaction of `restore`. Fails with `55000` if that has no progress table, which is
+/// not part of a backup or a live copy.
 fn begin<'a>(client: SlotClient<'a>, restore: &DatabaseRestore) -> SqlResult<Applier<'a>> {
     if with_ring(client.instance, |ring| ring.catalog.databases.table(restore.progress).is_none())?
     {
@@ -164,7 +164,8 @@ async fn try_catalog_change(
     }
 }
 
-/// Returns the messages in `changes`, each with its format, up to the first transaction after `until`.
+/// Returns the messages in `changes`, each with its format, up to the first transaction after
+/// `until`.
 async fn read_messages(
     instance: &InstanceHandle,
     changes: Bytes,

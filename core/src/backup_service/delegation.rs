@@ -24,8 +24,8 @@ use crate::{outbound, wait};
 /// The first format in which instances run tasks.
 const DELEGATION_FORMAT: FormatVersion = FormatVersion(4);
 
-/// Runs the task of `delegation` at its place, and returns the encoded outcome. If that place is this
-/// instance, `execute` handles the task's requests.
+/// Runs the task of `delegation` at its place, and returns the encoded outcome. If that place is
+/// this instance, `execute` handles the task's requests.
 ///
 /// # Errors
 /// The task's error, `40001` if its instance is lost, or one for which the job

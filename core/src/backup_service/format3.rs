@@ -31,8 +31,8 @@ struct Chunk {
 }
 
 impl StoredBatches {
-    /// Deletes the remaining batches in the transaction of `applier`, and applies them there if they
-    /// reach a boundary.
+    /// Deletes the remaining batches in the transaction of `applier`, and applies them there if
+    /// they reach a boundary.
     ///
     /// # Errors
     /// `XX001` if a row is missing, or as [`Applier::apply`].

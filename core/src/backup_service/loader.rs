@@ -1,10 +1,12 @@
 //! Loads the [copied rows](super::copy) of a backup into a cluster that is being restored.
 //!
 //! The cluster is closed to clients, and a backup copies each key only once. These rows therefore
-//! need no transaction: each owner appends them to its log, in any order and as often as it is asked.
+//! need no transaction: each owner appends them to its log, in any order and as often as it is
+//! asked.
 //!
-//! The only hazard is a late request, which would undo the transactions that the restore has applied
-//! since. Those all change the [progress row](super::applier), so the owner guards its writes:
+//! The only hazard is a late request, which would undo the transactions that the restore has
+//! applied since. Those all change the [progress row](super::applier), so the owner guards its
+//! writes:
 //!
 //! ```text
 //!   count the other entries in the log ── check the progress row ── write while the count is the same
@@ -38,7 +40,8 @@ use crate::wait;
 /// are durable. Returns the replica set that has received most of them, if any.
 ///
 /// # Errors
-/// `08P01` for other messages than the rows of sharded tables, or as [`convert_rows`] and [`serve`].
+/// `08P01` for other messages than the rows of sharded tables, or as [`convert_rows`] and
+/// [`serve`].
 pub async fn load(
     instance: &InstanceHandle,
     owner: &str,
@@ -98,8 +101,8 @@ pub async fn handle_request(
 /// Appends the rows of `request` to this leader's log. The caller must wait for them to commit.
 ///
 /// # Errors
-/// `40001` if the restore has moved on, if a bucket, a table or the leader has changed, or if writes
-/// stay blocked. `53200` or `53100` if the rows do not fit. Some rows may have been written.
+/// `40001` if the restore has moved on, if a bucket, a table or the leader has changed, or if
+/// writes stay blocked. `53200` or `53100` if the rows do not fit. Some rows may have been written.
 async fn serve(
     instance: &InstanceHandle,
     request: &LoadRequest,
@@ -129,8 +132,8 @@ async fn serve(
     Ok(())
 }
 
-/// Returns the number of log entries that are not loads of `term`, or fails with `40001` unless this
-/// instance leads in that term.
+/// Returns the number of log entries that are not loads of `term`, or fails with `40001` unless
+/// this instance leads in that term.
 fn count_other_entries(state: &mut State, term: Term) -> SqlResult<u64> {
     let loads = state.replicas.leader_state_in(term).map(|leader| leader.load_entries);
     let entries = state.replicas.shard.as_ref().map(|shard| shard.group.last_index().0);

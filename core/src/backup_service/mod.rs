@@ -1,4 +1,5 @@
-//! The server side of the [protocol](basalt_backup::protocol) for backups, restores and live copies.
+//! The server side of the [protocol](basalt_backup::protocol) for backups, restores and live
+//! copies.
 //!
 //! | role | modules |
 //! |---|---|
@@ -296,8 +297,8 @@ pub async fn recorded_position(client: SlotClient<'_>, owner: &str) -> SqlResult
     position
 }
 
-/// Returns the owner of the progress row, or fails with `55000` unless the cluster is being restored
-/// to `point`.
+/// Returns the owner of the progress row, or fails with `55000` unless the cluster is being
+/// restored to `point`.
 async fn current_owner(instance: &InstanceHandle, point: &RestorePoint) -> SqlResult<String> {
     sync_with_ring(instance).await?;
     let restore = with_ring(instance, |ring| restore_to(ring, point))??;

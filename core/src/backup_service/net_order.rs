@@ -1,9 +1,9 @@
 //! The order in which the subscribers of a live copy receive the writes that it applies.
 //!
 //! A live copy gets only the net effect of its source's transactions, in which rows can take each
-//! other's unique keys, even in a cycle. A row whose key another update takes is therefore published
-//! as a delete and an insert, with the updates that take such keys in between. A rank stays in
-//! memory until the commit, so no other write gets one.
+//! other's unique keys, even in a cycle. A row whose key another update takes is therefore
+//! published as a delete and an insert, with the updates that take such keys in between. A rank
+//! stays in memory until the commit, so no other write gets one.
 
 use std::collections::BTreeSet;
 

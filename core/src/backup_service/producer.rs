@@ -7,10 +7,10 @@
 //!   catalog   T1 T2   page page   T3   page page   T4 T5 │ T6 T7 …
 //!                                                        consistent from here on
 //! ```
-//! A page may already reflect later transactions. Those still follow in the stream, and a change has
-//! the whole row, so applying them again is harmless. Once the feed has passed the clocks of all
-//! pages, the stream yields exactly the source's state. A table that is truncated or rewritten needs
-//! no further pages, because the feed has its new contents.
+//! A page may already reflect later transactions. Those still follow in the stream, and a change
+//! has the whole row, so applying them again is harmless. Once the feed has passed the clocks of
+//! all pages, the stream yields exactly the source's state. A table that is truncated or rewritten
+//! needs no further pages, because the feed has its new contents.
 //!
 //! For a live copy, a batch only lists the [shares](super::share) of its changes wherever the feed
 //! can be [divided](crate::feed::span).
@@ -163,7 +163,8 @@ impl Producer {
         };
         let next = (read.from.clone(), 0);
         let mut producer = Producer { reader, cursor, next, open_group: None, out: Vec::new() };
-        // A change of the catalog that concerns no rows can have a stamp that the cursor has passed.
+        // A change of the catalog that concerns no rows can have a stamp that the cursor has
+        // passed.
         producer.send_catalog(BTreeSet::new(), from.is_none())?;
         Ok(producer)
     }
@@ -346,7 +347,8 @@ impl Producer {
         }
     }
 
-    /// Advances the lanes whose rows are part of the stream, and returns assignments for the others.
+    /// Advances the lanes whose rows are part of the stream, and returns assignments for the
+    /// others.
     async fn copy_rows(
         &mut self,
         instance: &InstanceHandle,

@@ -1,7 +1,8 @@
 //! The messages of the stream that backups store and that a live copy applies.
 //!
 //! Rows travel in their stored form, with their keys. Tables keep their IDs and definitions in the
-//! target cluster, so a row needs only another version tag and, in another topology, another bucket.
+//! target cluster, so a row needs only another version tag and, in another topology, another
+//! bucket.
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, TierBuckets, Timestamp, Wire, wire_enum, wire_struct};
@@ -28,8 +29,8 @@ pub struct Rows {
     pub shape: Shape,
     /// The buckets over which the source distributes the table.
     pub buckets: TierBuckets,
-    /// Whether the rows are the initial contents of storage that their transaction has created. Only
-    /// release 0.2 applies them differently.
+    /// Whether the rows are the initial contents of storage that their transaction has created.
+    /// Only release 0.2 applies them differently.
     pub is_fill: bool,
     pub rows: Vec<Row>,
 }

@@ -15,10 +15,10 @@
 //!
 //! # Definitions
 //!
-//! A serializable transaction must know every [definition](crate::txn::commit::definitions) that it has
-//! used. The leader reports only their keys, and the session looks them up. Both instances find the
-//! same definitions, because the leader runs the statement only while it has the catalog version
-//! with which the transaction began.
+//! A serializable transaction must know every [definition](crate::txn::commit::definitions) that it
+//! has used. The leader reports only their keys, and the session looks them up. Both instances find
+//! the same definitions, because the leader runs the statement only while it has the catalog
+//! version with which the transaction began.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -50,7 +50,8 @@ pub(super) struct Output {
 }
 
 impl RoutedResult {
-    /// Returns the result of a statement that has ended in `routine_context`, and takes its notices.
+    /// Returns the result of a statement that has ended in `routine_context`, and takes its
+    /// notices.
     pub(super) fn new(
         routine_context: &mut RoutineContext<'_>,
         output: SqlResult<Output>,

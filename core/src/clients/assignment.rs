@@ -1,9 +1,9 @@
 //! The choice of the instance that serves a client of a process's shared port.
 //!
-//! A statement costs least on the leader of its rows, so the sessions of a home go there. But sockets
-//! and the protocol are about half of a short statement's cost. Once the leader has enough sessions,
-//! further ones therefore go to the cores that have no home of their own, and forward their statements.
-//! Dragonfly and Valkey divide the work of their threads in a similar way.
+//! A statement costs least on the leader of its rows, so the sessions of a home go there. But
+//! sockets and the protocol are about half of a short statement's cost. Once the leader has enough
+//! sessions, further ones therefore go to the cores that have no home of their own, and forward
+//! their statements. Dragonfly and Valkey divide the work of their threads in a similar way.
 
 use basalt_base::{DatabaseId, InstanceId};
 use basalt_cluster::parameters::HOME_LEADER_SESSIONS;

@@ -8,9 +8,9 @@
 //! speed of the background work. Stopping writes at a threshold would make latency oscillate
 //! instead. Writes to tables in memory are not throttled.
 //!
-//! A follower cannot slow down its leader's writes directly. It pauses applying them while its buffers
-//! are full, and then stops accepting them. If a quorum depends on it, the leader's writes wait for
-//! replication.
+//! A follower cannot slow down its leader's writes directly. It pauses applying them while its
+//! buffers are full, and then stops accepting them. If a quorum depends on it, the leader's writes
+//! wait for replication.
 
 use std::time::Duration;
 

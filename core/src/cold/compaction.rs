@@ -2,8 +2,8 @@
 //!
 //! It runs on the instance's thread, because no core is spare and because the simulator can then
 //! observe it. Its time slices are short while it keeps up, and grow as it falls behind, but
-//! only in proportion to the other work of a turn. Between short turns, short slices get enough of the
-//! thread, and longer ones would only delay statements.
+//! only in proportion to the other work of a turn. Between short turns, short slices get enough of
+//! the thread, and longer ones would only delay statements.
 
 use std::time::Duration;
 
@@ -110,8 +110,8 @@ pub async fn next_slice(instance: &InstanceHandle) {
 }
 
 impl ColdState {
-    /// Returns the number of keys in a time slice of work that is behind by `backlog`, which is at most
-    /// [`FULL`].
+    /// Returns the number of keys in a time slice of work that is behind by `backlog`, which is at
+    /// most [`FULL`].
     pub fn slice_keys(&self, env: &Env, replicas: &Replicas, backlog: u64) -> usize {
         let wanted = (SLICE_GROWTH_MAX - 1) * backlog / FULL;
         // At the full backlog, writes have stopped and only wait for this work.

@@ -1,7 +1,7 @@
 //! The task that flushes the write buffers of cold tables and builds their indexes.
 //!
-//! A round flushes all tables, one after the other, so that a table with few writes does not keep old
-//! entries in the queue that validation uses. The steps of index builds run between the rounds.
+//! A round flushes all tables, one after the other, so that a table with few writes does not keep
+//! old entries in the queue that validation uses. The steps of index builds run between the rounds.
 
 use std::time::Duration;
 
@@ -84,7 +84,8 @@ async fn flush_all(instance: &InstanceHandle) -> Result<bool, LsmError> {
             result = result.and(flush_table(instance, flush).await);
         }
     }
-    // Intents that a snapshot has restored, or that follow those of a later table, can be left over.
+    // Intents that a snapshot has restored, or that follow those of a later table, can be left
+    // over.
     if with_store(instance, |store| store.has_flushed_intents()) {
         evict(instance, Eviction::default()).await;
     }
@@ -197,14 +198,15 @@ impl ColdState {
     /// Returns whether the write buffers should be flushed now.
     pub fn is_flush_due(&self, env: &Env, replicas: &Replicas) -> bool {
         let limits = env.config.limits.cold;
-        // If readers held back the last round, wait for enough new writes to make another worthwhile.
+        // If readers held back the last round, wait for enough new writes to make another
+        // worthwhile.
         let worthwhile =
             (self.unflushable_bytes + limits.flush_at / 2).min(limits.write_buffer / 2);
         self.is_flush_requested || replicas.cold_buffer_bytes() >= limits.flush_at.max(worthwhile)
     }
 
-    /// Returns whether a snapshot of `group` may start. If it would have to copy large write buffers,
-    /// requests a flush, whose files it can refer to instead.
+    /// Returns whether a snapshot of `group` may start. If it would have to copy large write
+    /// buffers, requests a flush, whose files it can refer to instead.
     pub fn flush_before_snapshot(
         &mut self,
         env: &Env,

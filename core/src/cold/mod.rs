@@ -1,5 +1,5 @@
-//! The instance's part in [cold tables](basalt_storage::cold): the tasks that do their disk I/O, and
-//! the policies that bound their memory and disk space.
+//! The instance's part in [cold tables](basalt_storage::cold): the tasks that do their disk I/O,
+//! and the policies that bound their memory and disk space.
 //!
 //! | module | contents |
 //! |---|---|

@@ -19,8 +19,9 @@ use crate::wait;
 pub const CONCURRENT_READS: usize = 64;
 /// The disk is stalled if the oldest load makes no progress for this many election timeouts.
 const STALLED_TIMEOUTS: u32 = 2;
-/// The number of election timeouts after which a leader gives up a large transaction for that reason.
-/// The transaction's own files can keep a healthy disk busy for longer than `STALLED_TIMEOUTS`.
+/// The number of election timeouts after which a leader gives up a large transaction for that
+/// reason. The transaction's own files can keep a healthy disk busy for longer than
+/// `STALLED_TIMEOUTS`.
 const STALLED_TIMEOUTS_WITH_LARGE_WRITE: u32 = 16;
 
 /// Starts the disk reads of `wait`, and returns a future for their blocks. The reads fill the cache
@@ -59,8 +60,9 @@ fn begin_load(state: &mut State) -> u64 {
     number
 }
 
-/// Only the end of the oldest load counts as progress, because the operating system's cache can serve
-/// later ones while the disk hangs. On a disk that is merely overloaded, the oldest ones keep ending.
+/// Only the end of the oldest load counts as progress, because the operating system's cache can
+/// serve later ones while the disk hangs. On a disk that is merely overloaded, the oldest ones keep
+/// ending.
 fn end_load(state: &mut State, number: u64) {
     if state.cold.pending_loads.first() == Some(&number) {
         state.cold.read_progress_at = state.env.now.mono;

@@ -1,5 +1,5 @@
-//! The task that [spills](basalt_storage::cold::Spill) the writes of a large transaction to disk on its
-//! leader, and compacts and indexes the resulting files.
+//! The task that [spills](basalt_storage::cold::Spill) the writes of a large transaction to disk on
+//! its leader, and compacts and indexes the resulting files.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::wait;
 
 /// The interval at which a write checks whether its transaction's spill has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The factor by which a time slice exceeds that of a flush, because a statement waits for the result.
+/// The factor by which a time slice exceeds that of a flush, because a statement waits for the
+/// result.
 const SLICE_FACTOR: usize = 4;
 
 /// Waits until the transaction `id` has no spill due, so that it may buffer more writes.
@@ -80,8 +81,8 @@ fn check_growth(state: &State, id: TransactionId) -> SqlResult<()> {
     admitted.map_err(|error| with_size_hint(error, held + bytes))
 }
 
-/// Starts the tasks of transactions whose spilled writes need work that no write waits for, such as a
-/// new index.
+/// Starts the tasks of transactions whose spilled writes need work that no write waits for, such as
+/// a new index.
 pub fn resume_idle(instance: &InstanceHandle) {
     let idle = instance.borrow().transactions.with_idle_spills();
     idle.into_iter().for_each(|id| drop(start(instance, id)));
@@ -127,8 +128,8 @@ impl Spiller {
         }
     }
 
-    /// Waits for the next time slice, and returns its number of keys, or `None` if the transaction has
-    /// ended.
+    /// Waits for the next time slice, and returns its number of keys, or `None` if the transaction
+    /// has ended.
     async fn next_slice(&self) -> Option<usize> {
         next_slice(&self.instance).await;
         let state = &mut *self.instance.borrow_mut();

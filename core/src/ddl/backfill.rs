@@ -1,10 +1,10 @@
 //! The work that a schema change does on existing rows: checking them, rewriting them, and
 //! indexing and validating new keys.
 //!
-//! The coordinator reads the rows inside the changing transaction, so it sees that transaction's own
-//! writes and evaluates expressions with its session's settings. Rewritten rows go straight into
-//! private storage on the replica sets that own their new keys. They are sorted in large batches
-//! first, so that the replica sets can merge them into their trees one leaf at a time.
+//! The coordinator reads the rows inside the changing transaction, so it sees that transaction's
+//! own writes and evaluates expressions with its session's settings. Rewritten rows go straight
+//! into private storage on the replica sets that own their new keys. They are sorted in large
+//! batches first, so that the replica sets can merge them into their trees one leaf at a time.
 
 use std::sync::Arc;
 
@@ -211,8 +211,8 @@ fn skew_warning(old: &TableDef, new: &TableDef, usage: BucketUsage) -> Option<Sq
     Some(SqlError::new(SqlState::Warning, message).with_detail(detail).with_hint(hint))
 }
 
-/// Gives the empty index table of the global `index` of `table` an entry for each existing row. Both
-/// tables must be installed.
+/// Gives the empty index table of the global `index` of `table` an entry for each existing row.
+/// Both tables must be installed.
 ///
 /// # Errors
 /// `23505` if two rows have the same key.

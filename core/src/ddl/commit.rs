@@ -1,8 +1,9 @@
-//! `COMMIT` and `ROLLBACK` of a transaction that has changed the catalog, on the session's instance.
+//! `COMMIT` and `ROLLBACK` of a transaction that has changed the catalog, on the session's
+//! instance.
 //!
-//! The commit is the ordinary [two-phase commit](crate::txn::commit::coordinator), with the ring as the
-//! primary participant. Prepared replica sets read the outcome from their own replicas of the ring,
-//! so they do not depend on the coordinator once it is decided.
+//! The commit is the ordinary [two-phase commit](crate::txn::commit::coordinator), with the ring as
+//! the primary participant. Prepared replica sets read the outcome from their own replicas of the
+//! ring, so they do not depend on the coordinator once it is decided.
 //!
 //! An ordinary transaction is serialized once it has prepared, because its writes then block their
 //! readers. Nothing blocks the users of a view or function, who still see the old definition until
@@ -81,7 +82,8 @@ pub async fn commit(
             Ok(())
         }
         Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-            // The ring leader aborts the draft if it is still open, and participants follow the ring.
+            // The ring leader aborts the draft if it is still open, and participants follow the
+            // ring.
             txn::commit::forget(instance, transaction);
             Err(error)
         }

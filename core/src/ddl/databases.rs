@@ -9,8 +9,9 @@
 //!   count its sessions ◄──────────────────────────────────── after applying that entry
 //!   commit or abort ─────────────────► the draft is closed ► new sessions look up the name again
 //! ```
-//! The sessions of an offline instance cannot be counted. The statement's table locks keep them from
-//! changing what it copies or drops, and their instance terminates them when it learns of a drop.
+//! The sessions of an offline instance cannot be counted. The statement's table locks keep them
+//! from changing what it copies or drops, and their instance terminates them when it learns of a
+//! drop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,7 +63,8 @@ pub fn must_be_unused(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<Opti
 }
 
 /// Keeps new sessions out of `database` until the transaction ends, and waits until the session of
-/// `call` is the only one that may be left. For `DROP DATABASE … WITH (FORCE)`, terminates the others.
+/// `call` is the only one that may be left. For `DROP DATABASE … WITH (FORCE)`, terminates the
+/// others.
 ///
 /// # Errors
 /// `55006` if sessions remain, `42501` if the user may not terminate them, or `57P03` if an online

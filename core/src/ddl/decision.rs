@@ -163,7 +163,8 @@ struct Cleanup {
     committed: Vec<(TransactionId, CommittedDraft)>,
 }
 
-/// Makes `since` track exactly the drafts `ids`, and returns the ones first seen at least `age` ago.
+/// Makes `since` track exactly the drafts `ids`, and returns the ones first seen at least `age`
+/// ago.
 fn older_than<'a>(
     since: &mut BTreeMap<TransactionId, Mono>,
     ids: impl Iterator<Item = &'a TransactionId>,

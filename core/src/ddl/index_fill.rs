@@ -2,8 +2,8 @@
 //!
 //! 1. If storage [cannot compute](basalt_expr::index_expression) an expression of the index, the
 //!    rows that lack it are updated to store it. Every other write stores it too, so a row that
-//!    still lacks it has not changed since the pass read it. These updates fire no triggers, and are
-//!    [hidden](basalt_shard::feed::HIDDEN_RANK) from logical decoding.
+//!    still lacks it has not changed since the pass read it. These updates fire no triggers, and
+//!    are [hidden](basalt_shard::feed::HIDDEN_RANK) from logical decoding.
 //! 2. The index table of a [global index](basalt_types::global_index) gets its missing entries.
 //!    Every write that gives a row a key also adds its entry, and removes no other row's entry. The
 //!    pass therefore leaves each row with an entry of its own, which proves a unique key.

@@ -1,7 +1,7 @@
 //! A replica set leader's handlers for [`DraftRequest`]s.
 //!
-//! Each handler attempts its request once and reports whether it is complete. The leader repeats the
-//! attempt for a short time and the coordinator for longer, so all of them are idempotent.
+//! Each handler attempts its request once and reports whether it is complete. The leader repeats
+//! the attempt for a short time and the coordinator for longer, so all of them are idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -120,8 +120,8 @@ async fn wait_committed(instance: &InstanceHandle, index: LogIndex, deadline: Mo
     let _ = wait::with_timeout(outcome, timer).await;
 }
 
-/// Waits until the transaction `id` can store or buffer `block`. Returns the position of a write whose
-/// key a cold table or the transaction's buffer already has.
+/// Waits until the transaction `id` can store or buffer `block`. Returns the position of a write
+/// whose key a cold table or the transaction's buffer already has.
 async fn prepare_fill(
     instance: &InstanceHandle,
     id: TransactionId,
@@ -435,8 +435,8 @@ impl State {
         proposed.map(|_| false).map_err(|_| transaction_lost())
     }
 
-    /// Logs and applies rows for private storage, which must be in bucket and key order. They need no
-    /// locks, and are buffered only if memory is short. Returns `false` if they must wait for
+    /// Logs and applies rows for private storage, which must be in bucket and key order. They need
+    /// no locks, and are buffered only if memory is short. Returns `false` if they must wait for
     /// replication to catch up.
     ///
     /// # Errors
@@ -551,7 +551,8 @@ impl State {
             .map_err(|_| transaction_lost())
     }
 
-    /// Takes one step toward fencing `tables` for the transaction, and returns whether that is done.
+    /// Takes one step toward fencing `tables` for the transaction, and returns whether that is
+    /// done.
     fn try_fence(
         &mut self,
         progress: TransactionProgress,

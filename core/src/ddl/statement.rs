@@ -419,7 +419,8 @@ fn with_partitions(catalog: &Catalog, id: TableId) -> Vec<TableId> {
     partitions.iter().map(|partition| partition.id).chain([id]).collect()
 }
 
-/// Returns the lock for changing a table's definition from `old` to `new` without touching its rows.
+/// Returns the lock for changing a table's definition from `old` to `new` without touching its
+/// rows.
 fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
     let Some(added) = new.indexes.strip_prefix(&old.indexes[..]) else {
         return TableLockMode::Redefine;
@@ -621,8 +622,8 @@ impl State {
         }
     }
 
-    /// Replaces the values in the partition bound of `request`, if it has one, with constants evaluated
-    /// in the session of `call`.
+    /// Replaces the values in the partition bound of `request`, if it has one, with constants
+    /// evaluated in the session of `call`.
     fn evaluate_bound(&self, call: &Call<'_>, request: &mut DdlRequest) -> SqlResult<()> {
         let place = match request {
             DdlRequest::CreateTable(table) => table.partition_of.as_mut(),

@@ -1,9 +1,9 @@
 //! A follower's part in distributed queries.
 //!
-//! The follower runs the leader's own code for reads and validation. It obtains a new read index for
-//! each request, so that the request sees every entry that the leader had committed when it arrived.
-//! This includes the prepare record of any transaction whose writes the query may have seen on
-//! another replica set.
+//! The follower runs the leader's own code for reads and validation. It obtains a new read index
+//! for each request, so that the request sees every entry that the leader had committed when it
+//! arrived. This includes the prepare record of any transaction whose writes the query may have
+//! seen on another replica set.
 //!
 //! Only a leader can take part in a [global snapshot](crate::txn::snapshots::global_snapshot),
 //! because it must block writers. A follower copies the result:

@@ -147,9 +147,9 @@ fn lane_of(response: &ResponseKind) -> Lane {
     }
 }
 
-/// Has the current task polled once `interrupted` ends. A waiting request notices its interrupt only
-/// then. Until then it would stay in a lock queue, and could acquire the lock for a statement that
-/// has already failed.
+/// Has the current task polled once `interrupted` ends. A waiting request notices its interrupt
+/// only then. Until then it would stay in a lock queue, and could acquire the lock for a statement
+/// that has already failed.
 async fn wake_on(interrupted: &mut Completion<()>) -> std::convert::Infallible {
     interrupted.await;
     std::future::pending().await

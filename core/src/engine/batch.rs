@@ -230,7 +230,8 @@ impl<'a> Batch<'a> {
         shares
     }
 
-    /// Runs the `shares` and records them in the transaction. Returns `None` if they must be undone.
+    /// Runs the `shares` and records them in the transaction. Returns `None` if they must be
+    /// undone.
     async fn run(
         &self,
         shares: BTreeMap<GroupId, Share>,
@@ -301,7 +302,8 @@ impl<'a> Batch<'a> {
         share.statements[0].sequences = Some(self.context.sequences.borrow().clone());
     }
 
-    /// Runs the share in `request` on this instance, which leads its replica set, as [`serve`] does.
+    /// Runs the share in `request` on this instance, which leads its replica set, as [`serve`]
+    /// does.
     pub async fn serve_locally(
         &self,
         mut request: ForwardedRequest,
@@ -459,8 +461,8 @@ async fn vote(
     ResponseKind::Payload(format::encode(&voted))
 }
 
-/// Returns the response to `request`, whose executions are `share`, and the log index that must commit
-/// before it is sent.
+/// Returns the response to `request`, whose executions are `share`, and the log index that must
+/// commit before it is sent.
 async fn run_share(
     instance: &InstanceHandle,
     request: &ForwardedRequest,

@@ -162,8 +162,8 @@ fn add_prepares(
 }
 
 /// Sends `share` to the leader of its replica set as the write `id`. Returns the leader's vote, and
-/// the results of the statements or `None` if they are unknown. The results can be known without the
-/// vote, because the log stores only the results.
+/// the results of the statements or `None` if they are unknown. The results can be known without
+/// the vote, because the log stores only the results.
 async fn send(
     batch: &Batch<'_>,
     id: WriteId,

@@ -338,7 +338,8 @@ impl StatementEngine for InstanceEngine {
             let state = self.instance.borrow();
             let error = outcome.result.as_ref().err();
             state.security.audit_execution(&state.clients, call, completed, error);
-            // Only a read on this follower leaves the session's next read free to share its read index.
+            // Only a read on this follower leaves the session's next read free to share its read
+            // index.
             if reads.followers_used.borrow().is_empty() {
                 reads.ticket.set(None);
             }
@@ -648,8 +649,8 @@ fn outcome(
     }
 }
 
-/// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is routed
-/// to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
+/// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is
+/// routed to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
 /// `route` is its route, if that has been determined.
 #[inline]
 fn is_ready(
@@ -839,8 +840,8 @@ async fn execute(
 /// Runs the statement of `call` [wherever its rows are](steps::run), records its side
 /// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
-/// [validates](crate::txn::commit::coordinator::validate_reads) the transaction's reads, and returns an
-/// error instead of its rows if that fails.
+/// [validates](crate::txn::commit::coordinator::validate_reads) the transaction's reads, and
+/// returns an error instead of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,

@@ -2,9 +2,9 @@
 //!
 //! Such a statement runs in its [procedural form](Prepared::is_oversized). That keeps the rows of
 //! its source in a temporary file, and the transaction [spills](crate::cold::spill) the writes of
-//! its batches. The form is slower and conflicts more, so a statement takes it only if the size of its
-//! table or a [sample](write_size) of its rows shows the need. A statement whose size they do not
-//! reveal fails with 53200 once it reaches the limit, and then runs again.
+//! its batches. The form is slower and conflicts more, so a statement takes it only if the size of
+//! its table or a [sample](write_size) of its rows shows the need. A statement whose size they do
+//! not reveal fails with 53200 once it reaches the limit, and then runs again.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The choice between the two ways to run a [batch](super::batch): in the transaction of its session,
-//! or [with its own commit](super::batch_commit).
+//! The choice between the two ways to run a [batch](super::batch): in the transaction of its
+//! session, or [with its own commit](super::batch_commit).
 
 use basalt_base::SqlResult;
 use basalt_session::{BatchResult, BoundStatement, Interrupt, SessionContext};

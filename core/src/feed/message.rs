@@ -34,8 +34,8 @@ pub enum FeedRequest {
     CountRows,
     /// Writes rows that a backup has copied.
     Load(Arc<LoadRequest>),
-    /// Returns a payload with a survey of the changes that follow the stamp `after`, up to `through`
-    /// or to about `bytes_max`.
+    /// Returns a payload with a survey of the changes that follow the stamp `after`, up to
+    /// `through` or to about `bytes_max`.
     Survey { after: Timestamp, through: Timestamp, bytes_max: u64 },
     /// Runs a job for the worker of a live copy, and returns a payload with its result.
     Help(Arc<HelperJob>),
@@ -99,8 +99,8 @@ impl BucketRanges {
         }
     }
 
-    /// Returns the members from `start` on that belong to a table with the buckets `tier`, which are
-    /// none for a global table.
+    /// Returns the members from `start` on that belong to a table with the buckets `tier`, which
+    /// are none for a global table.
     pub fn of_table(&self, tier: TierBuckets, start: BucketId) -> impl Iterator<Item = BucketId> {
         let (lowest, highest) = if tier.is_empty() {
             (start, BucketId::GLOBAL)

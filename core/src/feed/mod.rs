@@ -1,8 +1,8 @@
 //! The change feed: all committed transactions of the cluster, in one order.
 //!
-//! Each replica set [records](basalt_shard::feed) its share of a transaction under the transaction's
-//! stamp, and the ring does the same for the [catalog](basalt_cluster::catalog_history). A reader on
-//! any instance merges them in rounds:
+//! Each replica set [records](basalt_shard::feed) its share of a transaction under the
+//! transaction's stamp, and the ring does the same for the
+//! [catalog](basalt_cluster::catalog_history). A reader on any instance merges them in rounds:
 //!
 //! ```text
 //!   reader                                  each replica set's leader
@@ -13,10 +13,10 @@
 //!   emit the transactions up to T
 //! ```
 //!
-//! Every prefix of the feed has only whole transactions, together with all transactions whose writes
-//! they have read or replaced. It therefore satisfies all constraints, however far the clocks of the
-//! instances are apart. Transactions that do not depend on each other are in real-time order only to
-//! within the clock error.
+//! Every prefix of the feed has only whole transactions, together with all transactions whose
+//! writes they have read or replaced. It therefore satisfies all constraints, however far the
+//! clocks of the instances are apart. Transactions that do not depend on each other are in
+//! real-time order only to within the clock error.
 //!
 //! | role | modules |
 //! |---|---|

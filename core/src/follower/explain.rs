@@ -16,9 +16,9 @@ use crate::query::statement::side_effects::SideEffects;
 use crate::state::State;
 
 impl State {
-    /// Appends the `Followers` line to `rows` if `call` is an `EXPLAIN` in text format, its `outcome`
-    /// is a success, and the session reads from followers. With `ANALYZE`, the line names the
-    /// followers that served the query, and otherwise those that would be tried first.
+    /// Appends the `Followers` line to `rows` if `call` is an `EXPLAIN` in text format, its
+    /// `outcome` is a success, and the session reads from followers. With `ANALYZE`, the line names
+    /// the followers that served the query, and otherwise those that would be tried first.
     #[inline(always)]
     pub fn explain_followers(
         &self,

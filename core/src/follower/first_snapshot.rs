@@ -2,8 +2,8 @@
 //! take one itself.
 //!
 //! The later statements are unknown, and only leaders can run some of them. The leaders therefore
-//! take a global snapshot, which followers copy. A session that allows stale reads must not depend on
-//! a leader, so it opens an [exclusive](SnapshotKind::Exclusive) snapshot instead where it can.
+//! take a global snapshot, which followers copy. A session that allows stale reads must not depend
+//! on a leader, so it opens an [exclusive](SnapshotKind::Exclusive) snapshot instead where it can.
 
 use basalt_base::{GroupId, SqlResult};
 use basalt_exec::NullSink;
@@ -73,8 +73,8 @@ fn policy_for(replicas: &Replicas, call: &Call<'_>) -> Option<FollowerPolicy> {
     Some(FollowerPolicy { preference, staleness, kind, backend_pid })
 }
 
-/// Opens the transaction of `call` on a follower of `group`, with a query that reads no row. Returns
-/// whether any follower has served it.
+/// Opens the transaction of `call` on a follower of `group`, with a query that reads no row.
+/// Returns whether any follower has served it.
 async fn open_exclusive(
     instance: &InstanceHandle,
     call: &Call<'_>,

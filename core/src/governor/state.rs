@@ -73,7 +73,8 @@ const LAG_GRACE: Duration = Duration::from_millis(250);
 /// too old.
 const SAMPLE_GAP_MAX: u32 = 4;
 
-/// How long the rows of a replica set are not updated from reports that are made during large commits.
+/// How long the rows of a replica set are not updated from reports that are made during large
+/// commits.
 const LARGE_COMMIT_GRACE: Duration = Duration::from_secs(1);
 
 impl CommitSamples {

@@ -62,7 +62,8 @@ pub async fn start_groups(
     started
 }
 
-/// Returns the size above which the committed entries of the instance's replica set stay in the WAL.
+/// Returns the size above which the committed entries of the instance's replica set stay in the
+/// WAL.
 fn load_limit(instance: &InstanceHandle, identity: &Identity) -> LoadLimit {
     let bytes = if basalt_runtime::buggify!("boot: no committed entry is loaded") {
         0

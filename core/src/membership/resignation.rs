@@ -58,8 +58,8 @@ async fn transfer(instance: InstanceHandle, term: Term, to: InstanceId) {
     }
 }
 
-/// Returns whether `to` can take over, and no long-running work would be lost. A transfer that fails
-/// costs the leader its term. A leader that is being expelled does not wait for long work.
+/// Returns whether `to` can take over, and no long-running work would be lost. A transfer that
+/// fails costs the leader its term. A leader that is being expelled does not wait for long work.
 fn may_transfer_to(state: &State, to: InstanceId) -> bool {
     let ring = state.replicas.ring.as_ref();
     let own = ring.and_then(|ring| ring.state.instances.get(&state.env.instance_id()));
@@ -73,10 +73,12 @@ fn may_transfer_to(state: &State, to: InstanceId) -> bool {
         && !(has_long_work && own.is_some_and(|own| own.is_member()))
 }
 
-/// Waits for a moment at which the leader of `term` has no open transaction and `is_ready` holds, or
-/// for the end of the term. After `timeout`, only short transactions are awaited, and only briefly.
+/// Waits for a moment at which the leader of `term` has no open transaction and `is_ready` holds,
+/// or for the end of the term. After `timeout`, only short transactions are awaited, and only
+/// briefly.
 ///
-/// New transactions then wait for one more election timeout, in which the caller should end the term.
+/// New transactions then wait for one more election timeout, in which the caller should end the
+/// term.
 pub async fn drain_transactions(
     instance: &InstanceHandle,
     term: Term,

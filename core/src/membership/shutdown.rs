@@ -108,8 +108,8 @@ async fn drain_sessions(instance: &InstanceHandle, deadline: Mono) {
     }
 }
 
-/// Returns whether another instance of this process still has a session. They all stop together, and
-/// its transaction may yet need this instance's rows or vote.
+/// Returns whether another instance of this process still has a session. They all stop together,
+/// and its transaction may yet need this instance's rows or vote.
 async fn neighbors_have_sessions(instance: &InstanceHandle) -> bool {
     let (neighbors, deadline) = {
         let state = instance.borrow();
@@ -130,8 +130,8 @@ async fn neighbors_have_sessions(instance: &InstanceHandle) -> bool {
     })
 }
 
-/// Transfers leadership, lets pending responses go out, and then stops the instance. A follower that
-/// seems inactive may still become a successor until `followers_known_at`.
+/// Transfers leadership, lets pending responses go out, and then stops the instance. A follower
+/// that seems inactive may still become a successor until `followers_known_at`.
 async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
     tracing::info!("shutting down: transferring leadership");
     instance.borrow_mut().env.phase = Phase::ShuttingDown;

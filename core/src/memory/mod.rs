@@ -340,8 +340,8 @@ impl State {
         .unwrap_or(usize::MAX);
         let Budgets { instance, plans, .. } = &self.memory.budgets;
         let capacity = instance.used().saturating_add(available);
-        // Sessions that took all of it would stop the writes. They leave a margin for writes, unless
-        // the rows leave them little more than the share that does not count against growth.
+        // Sessions that took all of it would stop the writes. They leave a margin for writes,
+        // unless the rows leave them little more than the share that does not count against growth.
         let percent =
             |percent| usize::try_from(current.limit / 100 * percent).unwrap_or(usize::MAX);
         let capacity = (capacity.saturating_sub(percent(WRITE_MARGIN_PERCENT)))

@@ -8,8 +8,8 @@
 //! catalog   varint   only in a request or response
 //! earlier   list     only in a request or response: the tag and body of each earlier item
 //! ```
-//! The receiver drops messages from other clusters. This header and the ID that starts a request are
-//! the same in all formats, so that an instance can refuse a request of a newer release.
+//! The receiver drops messages from other clusters. This header and the ID that starts a request
+//! are the same in all formats, so that an instance can refuse a request of a newer release.
 //!
 //! Each subsystem's requests and responses are in its own module `message`.
 
@@ -124,8 +124,8 @@ pub enum Body {
         request: u64,
         command: crate::membership::message::Control,
     },
-    /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan with
-    /// the given ID.
+    /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan
+    /// with the given ID.
     Recover {
         request: u64,
         plan: Option<String>,

@@ -193,8 +193,8 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether the request is work that the recipient completes regardless of which instance
-    /// is the leader, and that can take longer than an election.
+    /// Returns whether the request is work that the recipient completes regardless of which
+    /// instance is the leader, and that can take longer than an election.
     pub fn survives_leader_change(&self) -> bool {
         matches!(self, RequestKind::Verify(_) | RequestKind::Checkpoint | RequestKind::Analyze(_))
             || matches!(self, RequestKind::BackupTask(_))
@@ -550,8 +550,8 @@ impl ResultDetails {
 /// The result carried by a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseKind {
-    /// The leader knows of a newer catalog than a `Commit` names. The transaction is still open, and
-    /// must commit in two phases.
+    /// The leader knows of a newer catalog than a `Commit` names. The transaction is still open,
+    /// and must commit in two phases.
     NeedsPrepare,
     /// A statement's result: the command tag and row count, and the encoded rows.
     Rows {

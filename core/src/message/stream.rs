@@ -1,8 +1,8 @@
 //! The messages with which an instance pulls rows that another instance holds for it.
 //!
 //! A sender finishes its rows before the receiver learns of them. It ships a small first block with
-//! the announcement, and keeps the other blocks as a *stream*, in memory or in a temporary file. The
-//! receiver asks for one batch at a time, which is the flow control:
+//! the announcement, and keeps the other blocks as a *stream*, in memory or in a temporary file.
+//! The receiver asks for one batch at a time, which is the flow control:
 //!
 //! ```text
 //!   receiver                          sender
@@ -36,7 +36,8 @@ pub struct Shipment {
 /// A request to the instance that holds a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamRequest {
-    /// Returns the next [`StreamBatch`], which must have this `number`. Batches are numbered from 0.
+    /// Returns the next [`StreamBatch`], which must have this `number`. Batches are numbered from
+    /// 0.
     Fetch { id: u64, number: u64 },
     /// Discards these streams, if they still exist.
     Close { ids: Vec<u64> },

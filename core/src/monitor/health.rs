@@ -34,8 +34,8 @@ pub fn measure(state: &State) -> InstanceHealth {
     }
 }
 
-/// Returns the lasting rows of the replica set if this instance leads it, and if homes could move to
-/// another one.
+/// Returns the lasting rows of the replica set if this instance leads it, and if homes could move
+/// to another one.
 pub fn measure_rows(state: &State) -> Option<RowBytes> {
     let ring = state.replicas.ring.as_ref().filter(|ring| ring.state.replicasets.len() > 1)?;
     let shard = state.replicas.shard.as_ref().filter(|shard| shard.group.is_leader())?;

@@ -6,8 +6,8 @@
 //! - If an instance does not acknowledge a notification, the sender keeps reporting the loss to it
 //!   until it acknowledges that.
 //! - A sender that stops takes its undelivered notifications and loss reports with it. It therefore
-//!   registers in the ring as a *notifier* before a transaction can notify, and withdraws once it has
-//!   nothing left to deliver. A notifier reports a loss when it restarts, and every instance
+//!   registers in the ring as a *notifier* before a transaction can notify, and withdraws once it
+//!   has nothing left to deliver. A notifier reports a loss when it restarts, and every instance
 //!   terminates its listeners when a notifier stays offline.
 //! - An instance that has no ring leader for long cannot learn of that, and terminates them too.
 
@@ -188,8 +188,8 @@ impl NotificationDelivery {
         is_due && is_idle && notifies_since(env, replicas).is_some()
     }
 
-    /// Schedules loss reports, once per process, unless the ring shows that no earlier process of this
-    /// instance stopped as a notifier.
+    /// Schedules loss reports, once per process, unless the ring shows that no earlier process of
+    /// this instance stopped as a notifier.
     fn check_predecessor(&mut self, env: &Env, replicas: &Replicas) {
         let is_first = !std::mem::replace(&mut self.has_checked_predecessor, true);
         if is_first && (!replicas.caught_up || notifies_since(env, replicas).is_some()) {

@@ -347,8 +347,8 @@ impl TableOutput {
         Ok(false)
     }
 
-    /// Returns the published values of `row`. With `has_only_key`, those outside the replica identity
-    /// are null.
+    /// Returns the published values of `row`. With `has_only_key`, those outside the replica
+    /// identity are null.
     fn values(
         &self,
         catalog: &Arc<Catalog>,
@@ -425,8 +425,8 @@ impl ValueFormat {
     }
 }
 
-/// Returns the `Type` and `Relation` messages for the `sent` columns of `table`, which is published as
-/// `target`.
+/// Returns the `Type` and `Relation` messages for the `sent` columns of `table`, which is published
+/// as `target`.
 fn description(
     catalog: &Catalog,
     table: &TableDef,
@@ -455,8 +455,8 @@ fn description(
     messages
 }
 
-/// Returns the message that names the type `oid` of `column`. As in PostgreSQL, a domain gets the name
-/// of its base type, and `pg_catalog` is sent as an empty name.
+/// Returns the message that names the type `oid` of `column`. As in PostgreSQL, a domain gets the
+/// name of its base type, and `pg_catalog` is sent as an empty name.
 fn type_message(catalog: &Catalog, oid: u32, column: &ColumnDef) -> Message {
     let base = column.ty.info();
     let schema = match catalog.types.by_oid(base.oid) {

@@ -60,12 +60,12 @@ impl<'a> SessionSlots<'a> {
         result
     }
 
-    /// Creates a slot in the session's database and returns its first position. `snapshot` then reads
-    /// the state at that position.
+    /// Creates a slot in the session's database and returns its first position. `snapshot` then
+    /// reads the state at that position.
     ///
     /// # Errors
-    /// `25001` if the session's transaction has written, `0A000` for an unknown plugin, and the errors
-    /// of [`SlotClient::create`].
+    /// `25001` if the session's transaction has written, `0A000` for an unknown plugin, and the
+    /// errors of [`SlotClient::create`].
     pub async fn create(
         self,
         name: &str,
@@ -104,8 +104,8 @@ impl<'a> SessionSlots<'a> {
     /// Starts reading the slot `name` at `from`, or at its confirmed position if that is later.
     ///
     /// # Errors
-    /// `55000` if the slot belongs to another database, `0A000` if it is not for clients to read, and
-    /// the errors of [`FeedReader::open`].
+    /// `55000` if the slot belongs to another database, `0A000` if it is not for clients to read,
+    /// and the errors of [`FeedReader::open`].
     pub async fn open(self, name: &str, from: Position) -> SqlResult<(FeedReader, PluginKind)> {
         let reader =
             FeedReader::open(self.client(), name, from, FeedScope::Tables, IfActive::Fail).await?;
@@ -117,8 +117,8 @@ impl<'a> SessionSlots<'a> {
         Ok((reader, PluginKind::named(&slot.plugin)?))
     }
 
-    /// Records what `lease` has confirmed and frees its slot, so that the client's next statement sees
-    /// both. Housekeeping does the same shortly after a lease is dropped.
+    /// Records what `lease` has confirmed and frees its slot, so that the client's next statement
+    /// sees both. Housekeeping does the same shortly after a lease is dropped.
     pub async fn release(self, lease: &Lease) -> SqlResult<()> {
         self.client().flush(lease).await?;
         self.client().propose(SlotEntry::Release { lease: lease.slot.id }).await

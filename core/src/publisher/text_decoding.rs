@@ -65,7 +65,8 @@ impl TextDecoding {
         if self.has_xids { format!("{word} {}", xid(group)) } else { word.to_owned() }
     }
 
-    /// Prints all columns of the new `row`, or the columns `key` of an old one unless they are null.
+    /// Prints all columns of the new `row`, or the columns `key` of an old one unless they are
+    /// null.
     fn print_row(
         &self,
         table: &TableDef,

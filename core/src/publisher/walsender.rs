@@ -251,7 +251,8 @@ impl<'s, 'c> Stream<'s, 'c> {
         }
     }
 
-    /// Closes the connection if the client has not replied in time. Halfway there, asks for a reply.
+    /// Closes the connection if the client has not replied in time. Halfway there, asks for a
+    /// reply.
     fn on_tick(&mut self) -> SqlResult<()> {
         let now = self.slots.instance.borrow().env.now.mono;
         self.tick = self.slots.instance.borrow_mut().env.deadline(now + TICK_INTERVAL);

@@ -5,9 +5,9 @@
 //!
 //! If one replica set owns all data of the database, routing is trivial. A statement by primary
 //! key goes to the owner of the key's bucket. Any other statement is
-//! dry-run against an empty database that records the buckets accessed. The result is a lower bound,
-//! because real rows can lead to further buckets, and because the dry run stops at the first function
-//! call that has a side effect. `nextval` has none if its values were
+//! dry-run against an empty database that records the buckets accessed. The result is a lower
+//! bound, because real rows can lead to further buckets, and because the dry run stops at the first
+//! function call that has a side effect. `nextval` has none if its values were
 //! [prefetched](super::sequences::sequence_prefetch).
 
 use std::cell::RefCell;

@@ -133,8 +133,8 @@ impl SamplePlan {
     }
 }
 
-/// The evaluator of a statement's expressions for sampled rows. It has no catalog, so a function with
-/// a side effect fails instead of running, and its value counts as NULL.
+/// The evaluator of a statement's expressions for sampled rows. It has no catalog, so a function
+/// with a side effect fails instead of running, and its value counts as NULL.
 struct Estimator<'a> {
     plan: &'a Plan,
     values: KnownValues<'a>,
@@ -155,8 +155,8 @@ impl Estimator<'_> {
         Some(rows * bytes as f64 / 2.0)
     }
 
-    /// Returns the memory of the changes for the local rows of `scan`, or `None` if the sample fails
-    /// or has too few of them.
+    /// Returns the memory of the changes for the local rows of `scan`, or `None` if the sample
+    /// fails or has too few of them.
     async fn scan_bytes(
         &self,
         instance: &InstanceHandle,
@@ -182,8 +182,8 @@ impl Estimator<'_> {
             scan.table.columns.len() + stored.len() / 1_024 + (steps / STEPS_PER_ROW) as usize
         };
         scan_buckets(instance, &scan.table, plan.stride, &mut visit).await?;
-        // Both are too high at times: the first if the buckets differ in size, and the second for the
-        // old versions in a cold table.
+        // Both are too high at times: the first if the buckets differ in size, and the second for
+        // the old versions in a cold table.
         let scale = plan.bucket_scale.min(plan.keys as f64 / keys.max(1) as f64);
         (changes >= SAMPLED_CHANGES_MIN).then_some(bytes as f64 * scale)
     }

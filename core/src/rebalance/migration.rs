@@ -262,7 +262,8 @@ pub fn handover_timeout(env: &Env, replicas: &Replicas) -> Duration {
 }
 
 /// Returns how long the outbound migration waits for transactions. One session must not make all
-/// writes fail, so the wait ends while the growing rows still fit, or at the latest when one does not.
+/// writes fail, so the wait ends while the growing rows still fit, or at the latest when one does
+/// not.
 fn patience(state: &State) -> Duration {
     let State { env, replicas, memory, .. } = state;
     let timeout = handover_timeout(env, replicas);

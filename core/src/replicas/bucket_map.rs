@@ -66,8 +66,8 @@ impl BucketMap {
         map.groups = groups;
     }
 
-    /// Returns the owner of `bucket`. For the global tables, this is the replica set with the oldest
-    /// copy, from which new copies are made.
+    /// Returns the owner of `bucket`. For the global tables, this is the replica set with the
+    /// oldest copy, from which new copies are made.
     pub fn owner(&self, bucket: BucketId) -> GroupId {
         self.owners(bucket)[0]
     }

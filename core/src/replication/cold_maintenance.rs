@@ -1,4 +1,5 @@
-//! Starts the background work on cold tables that is due. An instance without any does nothing here.
+//! Starts the background work on cold tables that is due. An instance without any does nothing
+//! here.
 
 use std::time::Duration;
 

@@ -124,7 +124,8 @@ async fn repair(
     result
 }
 
-/// Waits until `leader` has a snapshot that is later than this replica's state, and returns its index.
+/// Waits until `leader` has a snapshot that is later than this replica's state, and returns its
+/// index.
 async fn find_snapshot(
     instance: &InstanceHandle,
     group: GroupId,

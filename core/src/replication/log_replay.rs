@@ -7,8 +7,8 @@
 //! ```
 //! The rows can fill the memory limit by themselves, so recovery does not load the committed
 //! entries of a long log beside them. One task reads those a block at a time instead, and only as
-//! fast as the replica applies them. A replica whose rows outgrow a lowered limit therefore holds no
-//! log while it waits. Meanwhile it votes and accepts a snapshot, but it does not campaign.
+//! fast as the replica applies them. A replica whose rows outgrow a lowered limit therefore holds
+//! no log while it waits. Meanwhile it votes and accepts a snapshot, but it does not campaign.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

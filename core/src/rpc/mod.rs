@@ -1,9 +1,9 @@
 //! Requests to other instances, on top of the [transport](crate::transport).
 //!
 //! The [`client`] sends a [request](crate::message::request) to an instance or to a group's leader,
-//! where the [dispatcher](crate::dispatch) passes it to its handler. A caller gets a response, learns
-//! that the request was not executed, or learns that its outcome is unknown. Rows that do not fit
-//! in a response are pulled in [streams](crate::message::stream).
+//! where the [dispatcher](crate::dispatch) passes it to its handler. A caller gets a response,
+//! learns that the request was not executed, or learns that its outcome is unknown. Rows that do
+//! not fit in a response are pulled in [streams](crate::message::stream).
 
 pub mod broadcast;
 pub mod client;

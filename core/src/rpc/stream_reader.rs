@@ -159,7 +159,8 @@ struct RunningFetch {
 }
 
 /// The blocks of several shipments, one shipment after another. The next block is fetched while the
-/// previous one is being processed. Dropping the reader closes the streams that it has not finished.
+/// previous one is being processed. Dropping the reader closes the streams that it has not
+/// finished.
 pub struct StreamReader {
     /// The shipments that have not been read completely. A first block is emptied once it is read.
     shipments: VecDeque<Shipment>,

@@ -1,9 +1,9 @@
 //! Frames: the requests and responses for one peer, which travel in one message.
 //!
-//! A message costs far more than one more item in it: it is routed, counted and framed, and it wakes
-//! a thread. Each peer therefore gets one message at the end of a turn. An item for which no client
-//! waits, such as the request to forget an ended transaction, even waits for the frame of a later
-//! turn. The items of a frame are handled in the order in which they were sent.
+//! A message costs far more than one more item in it: it is routed, counted and framed, and it
+//! wakes a thread. Each peer therefore gets one message at the end of a turn. An item for which no
+//! client waits, such as the request to forget an ended transaction, even waits for the frame of a
+//! later turn. The items of a frame are handled in the order in which they were sent.
 
 use std::time::Duration;
 
@@ -46,8 +46,9 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Adds `body`, a request or a response of `bytes` bytes, to the frame for `to`. Returns whether
-    /// that frame is now full, in which case the caller must [take](Frames::take) and send it.
+    /// Adds `body`, a request or a response of `bytes` bytes, to the frame for `to`. Returns
+    /// whether that frame is now full, in which case the caller must [take](Frames::take) and send
+    /// it.
     #[inline]
     pub fn push(
         &mut self,

@@ -1,4 +1,5 @@
-//! The [outcomes](crate::txn::commit::outcomes) that this instance has yet to deliver to participants.
+//! The [outcomes](crate::txn::commit::outcomes) that this instance has yet to deliver to
+//! participants.
 
 use std::collections::BTreeMap;
 

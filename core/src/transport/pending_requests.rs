@@ -117,13 +117,14 @@ const DEDUP_PROCESSES_MAX: usize = 4;
 /// The distance between two request IDs from which on they belong to different processes.
 const PROCESS_ID_DISTANCE: u64 = 1 << 40;
 
-/// The highest request IDs of each recent process of one sender, in ascending order. The process that
-/// has sent the latest request is first. No list is empty.
+/// The highest request IDs of each recent process of one sender, in ascending order. The process
+/// that has sent the latest request is first. No list is empty.
 #[derive(Debug, Default)]
 struct SeenIds(Vec<VecDeque<u64>>);
 
 impl SeenIds {
-    /// Adds `id`, and returns whether it is new. IDs nearly always arrive in order, and are appended.
+    /// Adds `id`, and returns whether it is new. IDs nearly always arrive in order, and are
+    /// appended.
     fn insert(&mut self, id: u64) -> bool {
         let is_near = |last: &u64| last.abs_diff(id) < PROCESS_ID_DISTANCE;
         match self.0.iter().position(|ids| ids.back().is_some_and(is_near)) {

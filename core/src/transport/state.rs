@@ -99,8 +99,8 @@ impl RpcState {
         }
     }
 
-    /// Returns whether the leader of `group` has confirmed just before `now` that it has reached the
-    /// schema `version`, as it has between the statements of a migration.
+    /// Returns whether the leader of `group` has confirmed just before `now` that it has reached
+    /// the schema `version`, as it has between the statements of a migration.
     pub fn has_confirmed(&self, group: GroupId, version: CatalogVersion, now: Mono) -> bool {
         self.confirmed_schemas.get(&group).is_some_and(|(confirmed, at)| {
             *confirmed >= version && now.since(*at) < CONFIRMATION_LIFETIME

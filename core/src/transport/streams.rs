@@ -56,7 +56,8 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// Creates an empty set. `seed` must be random, so that a restarted instance does not reuse IDs.
+    /// Creates an empty set. `seed` must be random, so that a restarted instance does not reuse
+    /// IDs.
     pub fn new(seed: u64) -> Streams {
         Streams {
             open: RefCell::default(),

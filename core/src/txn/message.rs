@@ -31,8 +31,8 @@ pub enum ShardRequest {
         columns: ColumnsRead,
         lookups: Vec<Lookup>,
     },
-    /// Like `Read`, but for `SKIP LOCKED`: the rows are not added to the read set, and range lookups
-    /// skip rows that could not be locked in `mode`. That can be `None` since format 4.
+    /// Like `Read`, but for `SKIP LOCKED`: the rows are not added to the read set, and range
+    /// lookups skip rows that could not be locked in `mode`. That can be `None` since format 4.
     ReadUnchecked {
         transaction: TransactionProgress,
         waiter: WaitingSession,
@@ -57,8 +57,8 @@ pub enum ShardRequest {
     ApplyHeld { transaction: TransactionProgress, waiter: WaitingSession },
     /// Rolls back the statements that `transaction` no longer includes, and releases their locks.
     RollBackTo { transaction: TransactionProgress },
-    /// Releases the locks that the current statement has taken on the given rows. `number` increases
-    /// with each such request of an attempt.
+    /// Releases the locks that the current statement has taken on the given rows. `number`
+    /// increases with each such request of an attempt.
     Unlock { transaction: TransactionProgress, number: u64, mode: RowLock, rows: Vec<RowLocator> },
     /// Precedes a statement's writes to global tables and its exclusive locks on their rows. Fails
     /// if the ring at `ring_index` does not list all copies.
@@ -71,7 +71,8 @@ pub enum ShardRequest {
     /// `wait`.
     AbortWaiter { transaction: TransactionId, wait: u64 },
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
-    /// decides the outcome. With an `offer`, the vote may be [final](crate::txn::commit::one_round).
+    /// decides the outcome. With an `offer`, the vote may be
+    /// [final](crate::txn::commit::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
     /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
     /// this covers only the current statement, whose snapshot is then released.
@@ -289,8 +290,8 @@ pub enum LookupKind {
         /// The rows after which the page ends, or `None` for a full page in ascending order.
         first_rows: Option<FirstRows>,
     },
-    /// The primary keys of a [`KeyProbe`](basalt_exec::KeyProbe). The result has those that exist in
-    /// place of rows.
+    /// The primary keys of a [`KeyProbe`](basalt_exec::KeyProbe). The result has those that exist
+    /// in place of rows.
     Existing {
         keys: Vec<(BucketId, Bytes)>,
         reads_table: bool,

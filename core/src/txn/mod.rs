@@ -16,8 +16,8 @@
 //!
 //! # Invariants
 //!
-//! Each rule is established in one place, and asserted where another relies on it. A violation stops
-//! the instance before it logs anything. Requests of other instances get errors instead.
+//! Each rule is established in one place, and asserted where another relies on it. A violation
+//! stops the instance before it logs anything. Requests of other instances get errors instead.
 //!
 //! | invariant | established by | asserted |
 //! |---|---|---|

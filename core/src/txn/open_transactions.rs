@@ -188,7 +188,8 @@ impl State {
     }
 
     /// Aborts the transactions that cannot finish, because they belong to an earlier term or to an
-    /// offline or disconnected instance, and those whose snapshots retain too many old row versions.
+    /// offline or disconnected instance, and those whose snapshots retain too many old row
+    /// versions.
     pub fn expire_transactions(&mut self) {
         let now = self.env.now.mono;
         self.transactions.drop_old_pins(now);

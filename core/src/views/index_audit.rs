@@ -2,8 +2,8 @@
 //! simulator and tests.
 //!
 //! An entry and its row are usually on different replica sets. Each leader therefore adds a hash of
-//! the entry that each of its rows should have, and subtracts one for each entry that it stores. The
-//! balances of all leaders add up to zero if no entry is missing, left over or wrong.
+//! the entry that each of its rows should have, and subtracts one for each entry that it stores.
+//! The balances of all leaders add up to zero if no entry is missing, left over or wrong.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +41,8 @@ impl Balance {
         self.hash = self.hash.wrapping_add(other.hash);
     }
 
-    /// Returns the balance of the entry at `entry` that points to `row`. `sign` is 1 if the entry is
-    /// expected, and -1 if it is stored.
+    /// Returns the balance of the entry at `entry` that points to `row`. `sign` is 1 if the entry
+    /// is expected, and -1 if it is stored.
     fn of(sign: i64, entry: (BucketId, &[u8]), row: &(BucketId, Vec<u8>)) -> Balance {
         let bytes =
             [&entry.0.0.to_be_bytes()[..], entry.1, &row.0.0.to_be_bytes(), &row.1].concat();
@@ -51,8 +51,8 @@ impl Balance {
 }
 
 impl IndexAudit {
-    /// Checks the `audits` of the leaders of an idle cluster. Returns the number of indexes checked,
-    /// which is 0 unless the audits cover every bucket.
+    /// Checks the `audits` of the leaders of an idle cluster. Returns the number of indexes
+    /// checked, which is 0 unless the audits cover every bucket.
     ///
     /// # Errors
     /// A description of the first index whose entries do not match its table.
@@ -76,8 +76,9 @@ impl IndexAudit {
 }
 
 impl Instance {
-    /// Audits the global indexes in the buckets of this instance's replica set. Returns `None` unless
-    /// it leads that set and has no unfinished commit or schema change. This scans all indexed rows.
+    /// Audits the global indexes in the buckets of this instance's replica set. Returns `None`
+    /// unless it leads that set and has no unfinished commit or schema change. This scans all
+    /// indexed rows.
     pub fn audit_global_indexes(&self) -> Option<IndexAudit> {
         let state = self.state.borrow();
         let (ring, shard) = (&state.replicas.ring.as_ref()?.state, state.replicas.shard.as_ref()?);

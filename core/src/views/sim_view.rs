@@ -501,7 +501,8 @@ impl Instance {
         Some((shard.group.id(), shard.applied, owned))
     }
 
-    /// Returns a hash of all rows of global tables, or `None` if this replica serves no copy of them.
+    /// Returns a hash of all rows of global tables, or `None` if this replica serves no copy of
+    /// them.
     pub fn global_digest(&self) -> Option<u64> {
         let state = self.state.borrow();
         let shard = state.replicas.shard.as_ref().filter(|shard| !shard.is_loading());

@@ -7,8 +7,8 @@
 //!   in use   0101…                       a bitmap, so that full scans skip empty buckets
 //! ```
 //! A sharded table has 3,000 buckets, most of which are empty while the table is small. A global
-//! table uses only bucket 0. The slots are created with the second tree, because the write buffer of
-//! a short transaction often has only one row per table.
+//! table uses only bucket 0. The slots are created with the second tree, because the write buffer
+//! of a short transaction often has only one row per table.
 
 use basalt_base::BucketId;
 

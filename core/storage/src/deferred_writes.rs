@@ -11,8 +11,8 @@
 //!   memory     ──────────────────┬─ apply W ─ free the replaced rows ─ apply W ─ … ─ resolve I
 //!   readers    see the old rows  │ see the spilled writes over the table         │ see the new rows
 //! ```
-//! Only the leader that has logged the writes has their [spilled](crate::cold::SpilledWrites) form. On
-//! any other replica, readers wait meanwhile, unless their snapshot precedes the decision.
+//! Only the leader that has logged the writes has their [spilled](crate::cold::SpilledWrites) form.
+//! On any other replica, readers wait meanwhile, unless their snapshot precedes the decision.
 //!
 //! The intents keep other writers and bucket moves away from the tables, and they are what a
 //! rollback or a new leader acts on. Only committed entries are stored, so the hidden table is

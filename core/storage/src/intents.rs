@@ -110,7 +110,8 @@ impl Store {
         self.intents = Some(intents);
     }
 
-    /// Returns the log index of the first intent, if there are intents without a committed decision.
+    /// Returns the log index of the first intent, if there are intents without a committed
+    /// decision.
     pub(super) fn first_pending_intent(&self) -> Option<LogIndex> {
         let intents = self.intents.as_ref().filter(|_| !self.can_resolve_intents())?;
         intents.keys.front().map(|first| first.log_index)

@@ -205,8 +205,8 @@ impl MvccTree {
         replaced
     }
 
-    /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest of
-    /// its key. Returns for each whether its key existed, or `None` if it was not inserted.
+    /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest
+    /// of its key. Returns for each whether its key existed, or `None` if it was not inserted.
     pub fn put_run(&mut self, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<Option<bool>> {
         let precedes_run = |(last, _): (KeyRef<'_>, Record<'_>)| last < KeyRef::from(rows[0].0);
         if rows.len() >= APPENDED_ROWS_MIN
@@ -245,8 +245,9 @@ impl MvccTree {
         needs_gc
     }
 
-    /// [Prunes](MvccTree::prune) the strictly ascending `keys`, and calls `removed` with each removed
-    /// version that may have a row. Returns the keys that are no longer in the tree as a result.
+    /// [Prunes](MvccTree::prune) the strictly ascending `keys`, and calls `removed` with each
+    /// removed version that may have a row. Returns the keys that are no longer in the tree as a
+    /// result.
     pub fn prune_run<'k>(
         &mut self,
         keys: &[&'k [u8]],

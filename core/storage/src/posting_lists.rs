@@ -214,8 +214,8 @@ impl PostingLists {
 }
 
 /// Returns the upper part of `block` if that exceeds `bytes_max`, and otherwise nothing. The entry
-/// at the offset `inserted` is new. If it is the last, it starts the new block, so that ascending keys
-/// fill their blocks.
+/// at the offset `inserted` is new. If it is the last, it starts the new block, so that ascending
+/// keys fill their blocks.
 fn split(block: &mut Vec<u8>, inserted: usize, bytes_max: usize) -> Vec<u8> {
     if block.len() <= bytes_max {
         return Vec::new();
@@ -257,7 +257,8 @@ impl<'a> PostingCursor<'a> {
     fn next_block(&mut self) -> Option<&'a [u8]> {
         let (term, following) = (self.term.as_slice(), self.following.as_mut()?);
         let (_, block) = following.next_if(|(start, _)| start.as_slice().starts_with(term))?;
-        // Each entry's position depends on the previous one, so their cache misses would not overlap.
+        // Each entry's position depends on the previous one, so their cache misses would not
+        // overlap.
         prefetch(block);
         Some(block.as_slice())
     }

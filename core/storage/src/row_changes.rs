@@ -85,8 +85,8 @@ impl Store {
         changes
     }
 
-    /// Compares the unique keys of the row version `new` of `write` with those of the newest committed
-    /// version. If that is a cold row that is not cached, assumes that all keys change.
+    /// Compares the unique keys of the row version `new` of `write` with those of the newest
+    /// committed version. If that is a cold row that is not cached, assumes that all keys change.
     #[inline]
     pub fn unique_key_changes_of(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
         let indexes = self.tables.get(&write.table).map_or(&[][..], |table| table.indexes());

@@ -196,8 +196,8 @@ impl SecondaryIndex {
 
     /// Queues index entries for `rows`, the primary keys and versions that were loaded into
     /// `bucket` from a snapshot. The entries are not searchable until
-    /// [`SecondaryIndex::fill_loaded`] inserts them. An inverted index ignores the rows, and gets them
-    /// later through [`SecondaryIndex::load_terms`].
+    /// [`SecondaryIndex::fill_loaded`] inserts them. An inverted index ignores the rows, and gets
+    /// them later through [`SecondaryIndex::load_terms`].
     pub fn load(&mut self, layout: &RowLayout, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let mut key = Vec::new();
         for (primary_key, version) in rows {

@@ -397,8 +397,8 @@ impl Store {
         self.create_table(def);
     }
 
-    /// Frees all rows of a table and their write history at once. It is meant for the write buffer of
-    /// a transaction, which has no garbage collection.
+    /// Frees all rows of a table and their write history at once. It is meant for the write buffer
+    /// of a transaction, which has no garbage collection.
     pub(super) fn clear_table(&mut self, id: TableId) -> Option<&mut Table> {
         for queue in [&mut self.undo, &mut self.superseded] {
             let mut all = std::mem::take(queue);

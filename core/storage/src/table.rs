@@ -594,7 +594,8 @@ impl Table {
                     return IndexHit { index_key, entry, seen: VisibleVersion::NONE };
                 };
                 let mut seen = visible_version(chain, scan.at, scan.commit);
-                // A row with a single version has a single index entry, so the key needs no recheck.
+                // A row with a single version has a single index entry, so the key needs no
+                // recheck.
                 let only = chain.is_single() && !scan.has_dropped_rows;
                 if let Some(row) = seen.row
                     && !only
@@ -635,8 +636,8 @@ impl Table {
         version.row.is_none() || !is_new && (replaced.is_none() || has_older())
     }
 
-    /// Inserts and indexes the versions in `rows`, whose keys must be strictly ascending. Returns for
-    /// each what [`Table::put`] would.
+    /// Inserts and indexes the versions in `rows`, whose keys must be strictly ascending. Returns
+    /// for each what [`Table::put`] would.
     pub fn put_run(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<bool> {
         self.digests.get_mut().mark_changed(bucket);
         let tree = self.buckets.get_or_insert(bucket);
@@ -725,8 +726,8 @@ impl Table {
     }
 
     /// Adds loaded rows to the inverted indexes until about `budget` entries are inserted, and
-    /// returns how many, at most `budget`. A small row can have thousands of terms, so this cannot be
-    /// done for a whole chunk of a snapshot at once.
+    /// returns how many, at most `budget`. A small row can have thousands of terms, so this cannot
+    /// be done for a whole chunk of a snapshot at once.
     fn load_terms(&mut self, budget: usize) -> usize {
         let (first, after) = match &self.term_load {
             BackfillProgress::NotStarted => (BucketId(0), None),
@@ -923,7 +924,8 @@ impl Table {
         self.digests.take();
     }
 
-    /// Returns whether the cached digests match the rows, which a flush or compaction must not change.
+    /// Returns whether the cached digests match the rows, which a flush or compaction must not
+    /// change.
     pub(crate) fn has_valid_digests(&self) -> bool {
         self.digest(None) == self.digest_with(self.uncached_digest(None))
     }

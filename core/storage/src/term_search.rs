@@ -20,7 +20,8 @@ use crate::inline_key::Key;
 use crate::posting_lists::{PostingCursor, PostingLists};
 use crate::store::Store;
 
-/// The most terms to which the prefixes of a query are expanded, for an index in memory and on disk.
+/// The most terms to which the prefixes of a query are expanded, for an index in memory and on
+/// disk.
 const EXPANDED_TERMS_MAX: [usize; 2] = [4_096, 256];
 /// The number of seeks in an index that cost as much as reading a row.
 const SEEKS_PER_ROW: usize = 4;
@@ -223,8 +224,8 @@ enum Node<'a> {
 }
 
 impl Node<'_> {
-    /// Returns a key, not less than `target`, before which the node does not match. Returns `None` if
-    /// it matches no further key. `target` must not decrease between calls.
+    /// Returns a key, not less than `target`, before which the node does not match. Returns `None`
+    /// if it matches no further key. `target` must not decrease between calls.
     fn seek(&mut self, target: &[u8], seeks: &mut usize) -> Result<Option<Head>, ColdWait> {
         match self {
             Node::Union(union) => union.seek(target, seeks),

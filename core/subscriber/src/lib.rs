@@ -1,7 +1,7 @@
 //! Logical replication with PostgreSQL's protocol, as a subscriber.
 //!
-//! A subscription has one worker in the cluster, which copies the subscribed tables and then applies
-//! the publisher's transactions:
+//! A subscription has one worker in the cluster, which copies the subscribed tables and then
+//! applies the publisher's transactions:
 //!
 //! ```text
 //!   publisher ─► upstream ─► pgoutput ─► a batch of transactions ─► a few statements per table

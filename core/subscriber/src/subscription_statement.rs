@@ -240,7 +240,8 @@ impl Statement<'_> {
         Ok(upstream)
     }
 
-    /// Returns whether a publication of `def` has the option `publish_schema`, which only Basalt has.
+    /// Returns whether a publication of `def` has the option `publish_schema`, which only Basalt
+    /// has.
     async fn publishes_cluster(
         &self,
         upstream: &mut Upstream,

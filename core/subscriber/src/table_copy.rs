@@ -1,12 +1,12 @@
 //! The initial copy of a subscription's tables.
 //!
-//! A temporary slot on the publisher provides a snapshot and the position at which it was taken. The
-//! tables are copied from that snapshot, and each records the position. The stream, which starts
-//! earlier, then ignores a table's changes before it.
+//! A temporary slot on the publisher provides a snapshot and the position at which it was taken.
+//! The tables are copied from that snapshot, and each records the position. The stream, which
+//! starts earlier, then ignores a table's changes before it.
 //!
 //! Each table is copied in one transaction, which spills like any other large one, unless the
-//! subscription upserts. Release 0.2 also committed a copy into an empty table in parts, so a worker
-//! empties a table that such a copy has left behind.
+//! subscription upserts. Release 0.2 also committed a copy into an empty table in parts, so a
+//! worker empties a table that such a copy has left behind.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

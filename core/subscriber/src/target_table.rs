@@ -1,9 +1,10 @@
 //! The statements that apply a publisher's changes to one local table.
 //!
 //! Each statement may cost a round trip, so changes are collected and then written with a few
-//! statements of many rows. Changes of different rows can be reordered, because foreign keys are not
-//! enforced, and a later update of a row replaces an earlier one. Reordering can violate a unique
-//! index that the original order satisfies. The worker then repeats the batch one change at a time.
+//! statements of many rows. Changes of different rows can be reordered, because foreign keys are
+//! not enforced, and a later update of a row replaces an earlier one. Reordering can violate a
+//! unique index that the original order satisfies. The worker then repeats the batch one change at
+//! a time.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! The SQL session of a subscription's worker, and the row in which it records its progress.
 //!
 //! Every transaction of a worker also updates that row, so the applied changes and the position
-//! from which to resume commit together. The row has an *epoch*, which each worker increments when it
-//! starts and which each update requires. Once a worker has read the position, no earlier worker can
-//! therefore commit, even one whose commit had an unknown outcome.
+//! from which to resume commit together. The row has an *epoch*, which each worker increments when
+//! it starts and which each update requires. Once a worker has read the position, no earlier worker
+//! can therefore commit, even one whose commit had an unknown outcome.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -121,8 +121,8 @@ pub fn connect(
     Ok(upstream)
 }
 
-/// Begins a transaction unless one is in progress. The publisher has already serialized the changes,
-/// so it runs at `READ COMMITTED`, where other writers cannot make it fail.
+/// Begins a transaction unless one is in progress. The publisher has already serialized the
+/// changes, so it runs at `READ COMMITTED`, where other writers cannot make it fail.
 pub fn ensure_transaction(routine_context: &mut RoutineContext<'_>) {
     if routine_context.context.transaction.is_none() {
         routine_context.begin(true);

@@ -335,8 +335,8 @@ fn late_load_does_not_undo_later_transactions() {
     assert_eq!(target.dump(), source.dump());
 }
 
-/// A consumer that times out asks for the same batch again, so a backlog that takes many round trips
-/// must arrive in several batches even if it fits in one.
+/// A consumer that times out asks for the same batch again, so a backlog that takes many round
+/// trips must arrive in several batches even if it fits in one.
 #[test]
 fn slow_feed_ends_a_batch_before_it_is_full() {
     let (mut source, slot) = (Cluster::new(replica_sets(2)), "slow".to_owned());

@@ -126,8 +126,8 @@ fn an_execution_sees_the_earlier_ones_and_reports_its_own_error() {
     }
 }
 
-/// Checks that a batch keeps neither the locks nor the reads of the rows after one that it must wait
-/// for. The first would cause a deadlock, and the second a serialization failure.
+/// Checks that a batch keeps neither the locks nor the reads of the rows after one that it must
+/// wait for. The first would cause a deadlock, and the second a serialization failure.
 #[test]
 fn a_batch_waits_for_locks_in_the_order_of_its_executions() {
     const B: ConnId = ConnId(2);

@@ -1,4 +1,5 @@
-//! Tests of the time between the end of a transaction's schema change and the replica sets' cleanup.
+//! Tests of the time between the end of a transaction's schema change and the replica sets'
+//! cleanup.
 
 use super::distributed::replica_sets;
 use super::*;

@@ -6,7 +6,8 @@ use super::*;
 use basalt_core::internals::cold::admission;
 use basalt_core::internals::disk_space;
 
-/// Returns a session on the leader of three replicas that take snapshots often and hold the table `t`.
+/// Returns a session on the leader of three replicas that take snapshots often and hold the table
+/// `t`.
 pub(super) fn loaded_replica_set() -> Session {
     let mut world = three_instances();
     change_limits(&mut world, |limits| limits.log_before_snapshot = 8 << 10);

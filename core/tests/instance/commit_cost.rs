@@ -74,7 +74,8 @@ fn statement_of_a_migration_needs_one_wal_write_per_step() {
     let mut world = replica_sets(2);
     world.nodes[0].drops_outgoing = record;
     let writes = |world: &World| world.state(0, |s| s.env.collector.metrics.wal_batches);
-    // An index needs a reservation, an installation, a fence, a prepare, a decision and its outcome.
+    // An index needs a reservation, an installation, a fence, a prepare, a decision and its
+    // outcome.
     for (sql, writes_max, requests_max) in [
         ("create table t (id int primary key, a int, b int)", 3, 1),
         ("create index on t (a)", 6, 6),

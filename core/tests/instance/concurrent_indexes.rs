@@ -66,8 +66,8 @@ fn run_first_stage(world: &mut World, conn: ConnId, create: &str) {
     }
 }
 
-/// Like [`run_first_stage`], but continues until no replica set makes statements wait for that stage.
-/// The second stage could end before such a statement is retried.
+/// Like [`run_first_stage`], but continues until no replica set makes statements wait for that
+/// stage. The second stage could end before such a statement is retried.
 fn run_until_unfenced(world: &mut World, conn: ConnId, create: &str) {
     run_first_stage(world, conn, create);
     let is_fenced = |state: &State| {

@@ -34,8 +34,8 @@ impl World {
     }
 }
 
-/// Returns three replica sets with the database `shop`, to which `A` is connected on instance 1. Its
-/// table `account` has 500 rows.
+/// Returns three replica sets with the database `shop`, to which `A` is connected on instance 1.
+/// Its table `account` has 500 rows.
 fn with_shop() -> World {
     let mut world = replica_sets(3);
     world.expect(0, ADMIN, &[("create database shop", "CREATE DATABASE")]);

@@ -86,8 +86,8 @@ fn write_fails_if_next_leader_overwrites_its_entry() {
 }
 
 /// Partitions the leader while it commits a transaction that added one column and dropped another.
-/// If `is_sent`, the ring's commit entry has already been sent to the followers. Returns the cluster
-/// and the old leader's index.
+/// If `is_sent`, the ring's commit entry has already been sent to the followers. Returns the
+/// cluster and the old leader's index.
 fn isolate_during_ddl_commit(is_sent: bool) -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.expect(

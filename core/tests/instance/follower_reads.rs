@@ -488,8 +488,8 @@ fn session_on_a_follower_can_act_as_a_hot_standby() {
     }
 }
 
-/// A cluster of two replica sets of three instances, with the sharded table `account` and the global
-/// table `rate`.
+/// A cluster of two replica sets of three instances, with the sharded table `account` and the
+/// global table `rate`.
 struct TwoSets {
     world: World,
     /// A client on a follower of the first replica set, which reads from followers.

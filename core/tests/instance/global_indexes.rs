@@ -5,8 +5,8 @@ use super::*;
 
 const A: ConnId = ConnId(1);
 
-/// Returns the messages per execution of `query` through node 0, for the values 1 to 20 of `$`. Each
-/// execution must return `expected`.
+/// Returns the messages per execution of `query` through node 0, for the values 1 to 20 of `$`.
+/// Each execution must return `expected`.
 fn messages(world: &mut World, query: &str, expected: &str) -> Vec<u32> {
     let count = |value: u32| {
         world.run(Duration::from_millis(50));

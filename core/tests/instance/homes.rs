@@ -296,8 +296,8 @@ fn a_growing_home_spreads_without_waiting_for_the_balancing_of_leaders() {
     assert!(world.state(0, |state| state.replicas.bucket_map.sole_owner_of(home)).is_none());
 }
 
-/// Returns the number of sessions that each instance has once the second has assigned `count` clients
-/// of the default database, as if `instances` were one process.
+/// Returns the number of sessions that each instance has once the second has assigned `count`
+/// clients of the default database, as if `instances` were one process.
 fn assign_sessions(world: &World, instances: &[usize], count: usize) -> [usize; 3] {
     let address = |at| {
         world.state(at, |state| {
@@ -448,8 +448,8 @@ fn a_writer_at_a_home_does_not_prepare_because_of_a_table_lock() {
     }
 }
 
-/// Runs `sql` on connection [`A`] of node `at` for up to five seconds, and asserts that the response
-/// contains `text` and no error.
+/// Runs `sql` on connection [`A`] of node `at` for up to five seconds, and asserts that the
+/// response contains `text` and no error.
 fn expect_soon(world: &mut World, at: usize, sql: &str, text: &str) {
     world.query(at, A, sql);
     for _ in 0..50 {

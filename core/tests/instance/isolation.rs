@@ -44,8 +44,8 @@ impl Cluster {
         self
     }
 
-    /// Runs a script as [`run_script`] does. `$1` to `$6` stand for the keys, and `VALUES_OF` starts
-    /// a query for the column `v` in key order, whose result has the form `<10 20>`.
+    /// Runs a script as [`run_script`] does. `$1` to `$6` stand for the keys, and `VALUES_OF`
+    /// starts a query for the column `v` in key order, whose result has the form `<10 20>`.
     pub fn run(&mut self, script: &str) {
         let values = "select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from";
         let mut script = script.replace("VALUES_OF", values);
@@ -89,8 +89,8 @@ pub(super) fn on_both(test: impl Fn(&mut Cluster)) {
 }
 
 /// The anomalies that Kleppmann's Hermitage suite examines, as defined by Adya and by Bailis et al.
-/// A result `x | y | z` is `x` at READ COMMITTED, and at SERIALIZABLE `y` on one replica set and `z`
-/// on several. It is always `y` at REPEATABLE READ.
+/// A result `x | y | z` is `x` at READ COMMITTED, and at SERIALIZABLE `y` on one replica set and
+/// `z` on several. It is always `y` at REPEATABLE READ.
 const ANOMALIES: [&str; 10] = [
     // G0, write cycles
     "a: update h set v = 11 where id = $1 => UPDATE 1

@@ -452,8 +452,8 @@ fn single_statements_change_most_of_the_memory() {
     session.expect(TOTALS, "2401 | 0\n");
 }
 
-/// Returns `count` replica sets with the empty table `t`, which has `options`, and the sequence `s`.
-/// The changes of 2,400 rows of 2,000 bytes take over twice the memory of a statement.
+/// Returns `count` replica sets with the empty table `t`, which has `options`, and the sequence
+/// `s`. The changes of 2,400 rows of 2,000 bytes take over twice the memory of a statement.
 fn sets_with_small_statements(count: usize, placement: &str, options: &str) -> World {
     let (mut world, conn) = (replica_sets(count), ConnId(1));
     change_limits(&mut world, |limits| {

@@ -154,8 +154,8 @@ use basalt_core::message::{self, Body, Request, RequestKind};
 use basalt_core::{ColdLimits, Msg, Times};
 use world::{EPOCH_US, MS, NodeInput, World};
 
-/// Returns the text of the file `path` below `core/tests`. Reading it at run time means that an edit
-/// of the file needs no new build.
+/// Returns the text of the file `path` below `core/tests`. Reading it at run time means that an
+/// edit of the file needs no new build.
 fn read_test_file(path: &str) -> String {
     std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).expect(path)
 }

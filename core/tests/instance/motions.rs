@@ -43,7 +43,8 @@ fn traffic(world: &mut World, sql: &str, expected: &str) -> (usize, usize) {
     TRAFFIC.take()
 }
 
-/// Returns three replica sets that take no samples for the optimizer, which would add to the traffic.
+/// Returns three replica sets that take no samples for the optimizer, which would add to the
+/// traffic.
 fn without_sampling() -> World {
     let world = replica_sets(3);
     for node in &world.nodes {

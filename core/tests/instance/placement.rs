@@ -17,8 +17,8 @@ fn open_transactions(world: &World) -> Vec<usize> {
     (0..3).map(|at| world.state(at, |state| state.transactions.count())).collect()
 }
 
-/// Runs `statements` in a transaction of the client on instance 0, and returns how many replica sets
-/// it has used by then.
+/// Runs `statements` in a transaction of the client on instance 0, and returns how many replica
+/// sets it has used by then.
 fn participants(world: &mut World, statements: &[(&str, &str)]) -> usize {
     world.expect(0, A, &[("begin", "BEGIN")]);
     world.expect(0, A, statements);
@@ -113,7 +113,8 @@ fn index_entries_move_with_their_buckets() {
     assert_eq!(audit(&mut world), 1);
 }
 
-/// Checks that a writer of a unique value waits for another, whichever replica sets have their rows.
+/// Checks that a writer of a unique value waits for another, whichever replica sets have their
+/// rows.
 #[test]
 fn writers_of_one_unique_value_wait_for_each_other() {
     let mut world = replica_sets(3);

@@ -1,5 +1,6 @@
 //! Tests of which rows a statement locks and in which order, on one replica set and on three. The
-//! expected results are those of PostgreSQL, except that it also locks the row that follows any ties.
+//! expected results are those of PostgreSQL, except that it also locks the row that follows any
+//! ties.
 
 use super::isolation::{Cluster, READ_COMMITTED, SERIALIZABLE, on_both};
 

@@ -8,8 +8,8 @@ use super::distributed::replica_sets;
 use super::golden::Session;
 use super::transactions::run_local_and_forwarded;
 
-/// Fetches `count` rows from the portal `p`, which is first bound to `sql` if that is given. Returns
-/// the number of rows, or the SQLSTATE of the error.
+/// Fetches `count` rows from the portal `p`, which is first bound to `sql` if that is given.
+/// Returns the number of rows, or the SQLSTATE of the error.
 fn fetch(session: &mut Session, sql: Option<&str>, count: i32) -> Result<usize, String> {
     let mut message = BytesMut::new();
     if let Some(sql) = sql {

@@ -118,8 +118,9 @@ fn sort_that_finds_many_rows_tries_an_ordered_scan() {
     check(&mut session, &newest_orders(4_000), "8000 7999", 10);
 }
 
-/// Half of the users belong to tenant 0, and the rest to `modulus / 2` small ones. An average tenant's
-/// newest orders are best found by an ordered scan for the first modulus, and by a sort for the second.
+/// Half of the users belong to tenant 0, and the rest to `modulus / 2` small ones. An average
+/// tenant's newest orders are best found by an ordered scan for the first modulus, and by a sort
+/// for the second.
 #[test]
 fn unknown_value_that_is_common_needs_few_rows_of_an_ordered_scan() {
     for (modulus, small_tenant_limit) in [(80, 1_700), (120, 700)] {

@@ -634,7 +634,8 @@ pub fn change_limits(world: &mut World, change: impl Fn(&mut Limits)) {
     }
 }
 
-/// Makes transactions spill at `bytes` if they have several writes, and replicas flush their intents.
+/// Makes transactions spill at `bytes` if they have several writes, and replicas flush their
+/// intents.
 pub fn spill_early(world: &mut World, bytes: u64) {
     change_limits(world, |limits| (limits.cold.spill_at, limits.cold.stage_at) = (bytes, 0));
     let entry_rows = if bytes == 1 { 1 } else { 8 };
@@ -652,8 +653,9 @@ pub fn audit(world: &mut World) -> usize {
     IndexAudit::check(instances.filter_map(|instance| instance.audit_global_indexes())).unwrap()
 }
 
-/// Removes the items of `msg` that `drops` selects, and returns the rest, if any. A deferred request
-/// that travels with other items is not passed to `drops`, because it costs no message of its own.
+/// Removes the items of `msg` that `drops` selects, and returns the rest, if any. A deferred
+/// request that travels with other items is not passed to `drops`, because it costs no message of
+/// its own.
 fn without_dropped(mut msg: Msg, drops: fn(&Body) -> bool) -> Option<Msg> {
     let is_deferred =
         |item: &Body| matches!(item, Body::Request(request) if request.kind.may_be_deferred());

@@ -31,8 +31,8 @@ use super::{Array, Datum, Numeric, Record, SqlType, json, range_format};
 
 /// The version byte that starts a binary `jsonb` value. PostgreSQL defines no other version.
 pub const JSONB_VERSION: u8 = 1;
-/// The OIDs from this one on differ between databases, so the sender of an array may know the type of
-/// its elements by another OID.
+/// The OIDs from this one on differ between databases, so the sender of an array may know the type
+/// of its elements by another OID.
 const FIXED_OIDS_END: u32 = 10_000;
 const NUMERIC_NEGATIVE: u16 = 0x4000;
 const NUMERIC_NAN: u16 = 0xC000;
@@ -312,7 +312,8 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             Datum::Text(v),
         ) => out.extend_from_slice(v.as_bytes()),
         (SqlType::Record | SqlType::Composite(_), Datum::Record(v)) => v.encode(ty, out)?,
-        // The OID of a row type differs in a copy of the database, so the header has that of `record`.
+        // The OID of a row type differs in a copy of the database, so the header has that of
+        // `record`.
         (SqlType::CompositeArray(ty), Datum::Array(v)) => {
             let start = out.len();
             encode_array(SqlType::Composite(ty), encode, 1, v, out)?;

@@ -1,9 +1,9 @@
 //! The mapping from a row's distribution columns to its bucket.
 //!
 //! The hash and the encodings of the common types are defined by [`basalt_bucket`], which drivers
-//! share. All other types are hashed in their [`memcomparable`] encoding. Equal values have the same
-//! bucket, including integers of different widths and the different string types. A deterministic
-//! collation does not affect the hash.
+//! share. All other types are hashed in their [`memcomparable`] encoding. Equal values have the
+//! same bucket, including integers of different widths and the different string types. A
+//! deterministic collation does not affect the hash.
 //!
 //! Buckets are numbered from 1. The function determines where data is stored, so it must never
 //! change.

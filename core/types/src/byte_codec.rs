@@ -1,9 +1,9 @@
 //! The formats of the built-in types whose values are byte strings.
 //!
 //! A value of such a type is a [`Datum::Bytea`](crate::Datum::Bytea) whose bytes sort in the type's
-//! order, if it has one, and are identical for equal values. Comparison, keys and the bucket hash therefore treat it
-//! as `bytea`, and the type defines only its conversions from and to PostgreSQL's formats. The
-//! exception is `tsquery`, of which only a prefix is compared.
+//! order, if it has one, and are identical for equal values. Comparison, keys and the bucket hash
+//! therefore treat it as `bytea`, and the type defines only its conversions from and to
+//! PostgreSQL's formats. The exception is `tsquery`, of which only a prefix is compared.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -23,8 +23,8 @@ pub struct ByteCodec {
 }
 
 impl SqlType {
-    /// Returns whether rows and messages hold the bytes of a value as they are, and not in the binary
-    /// format, which would be slow to convert or, for a long `tid`, does not exist.
+    /// Returns whether rows and messages hold the bytes of a value as they are, and not in the
+    /// binary format, which would be slow to convert or, for a long `tid`, does not exist.
     #[inline]
     pub fn is_stored_raw(self) -> bool {
         matches!(self, SqlType::TsVector | SqlType::TsQuery | SqlType::Tid)

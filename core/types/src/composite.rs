@@ -222,8 +222,8 @@ pub(crate) fn forget_anonymous() {
     ANONYMOUS_FIELDS.set(0);
 }
 
-/// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more deeply
-/// than a valid one can be.
+/// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more
+/// deeply than a valid one can be.
 pub(crate) fn decode_nested<T>(decode: impl FnOnce() -> T) -> Option<T> {
     let depth = DECODED_DEPTH.get();
     // A value at the deepest level can have a type of the greatest depth.

@@ -4,8 +4,8 @@
 //! scientific notation with at least two exponent digits is used below 10^-4 and from 10^15 (10^6
 //! for `real`) upward. If `extra_float_digits` is less than 1, output follows C's `%g` instead.
 //!
-//! The digits differ from Rust's shortest representation in two cases. Of two equally near decimals,
-//! PostgreSQL outputs the one with an even last digit. And it never outputs a
+//! The digits differ from Rust's shortest representation in two cases. Of two equally near
+//! decimals, PostgreSQL outputs the one with an even last digit. And it never outputs a
 //! decimal that is exactly halfway between two adjacent floats, because a parser that does not
 //! round half to even could return the other float. Such midpoints arise only between about 2^20
 //! and 2^140.

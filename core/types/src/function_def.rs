@@ -49,8 +49,8 @@ pub struct FunctionDef {
 }
 
 /// A user-defined operator or cast, which is another way to call a function. It is stored as a
-/// routine, so that it has an owner and dependencies like one. Its two parameters are the operands, or
-/// the source and the target of the cast.
+/// routine, so that it has an owner and dependencies like one. Its two parameters are the operands,
+/// or the source and the target of the cast.
 ///
 /// A text search configuration is stored in the same way. It has no parameters and no function, and
 /// its `query` is the text of its [mapping](FunctionDef::search_mapping).

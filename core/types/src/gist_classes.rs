@@ -1,9 +1,9 @@
 //! The built-in operator classes of GiST and SP-GiST, which are built as
 //! [inverted indexes](crate::inverted).
 //!
-//! A range or a network is an interval of integers. The integers are divided into *cells* on several
-//! levels, each 16 times as wide as those below. A row *occupies* the few cells that cover its
-//! interval on the lowest level at which a few suffice, and is *inside* their ancestors:
+//! A range or a network is an interval of integers. The integers are divided into *cells* on
+//! several levels, each 16 times as wide as those below. A row *occupies* the few cells that cover
+//! its interval on the lowest level at which a few suffice, and is *inside* their ancestors:
 //!
 //! ```text
 //!   level 2   │               inside               │                │

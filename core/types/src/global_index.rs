@@ -14,12 +14,13 @@
 //! | unique | if it lacks a distribution column | the key | the key |
 //! | other | if it is declared `WITH (global)` | the key and the table's primary key | the first column |
 //!
-//! The entries of an index that is declared `WITH (global)` also have its `INCLUDE` columns, so that
-//! a query may need nothing else.
+//! The entries of an index that is declared `WITH (global)` also have its `INCLUDE` columns, so
+//! that a query may need nothing else.
 //!
 //! Entries are ordinary rows. They are written in the same transaction as the rows that they point
 //! to, and are locked, validated, replicated and rebalanced like any others. The index also remains
-//! a local secondary index, which serves the scans that do not fix the distribution key of the entries.
+//! a local secondary index, which serves the scans that do not fix the distribution key of the
+//! entries.
 
 use std::sync::Arc;
 

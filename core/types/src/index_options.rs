@@ -172,7 +172,8 @@ impl RelationOption {
         }
     }
 
-    /// Fails with 22023 unless this is a valid value for the parameter `known` of an operator class.
+    /// Fails with 22023 unless this is a valid value for the parameter `known` of an operator
+    /// class.
     pub fn check_for_class(&self, known: &str) -> SqlResult<()> {
         match self.name.as_str() {
             name if name != known => Err(invalid(format!("unrecognized parameter \"{name}\""))),

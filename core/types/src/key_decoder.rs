@@ -70,8 +70,8 @@ impl KeyDecoder {
         })
     }
 
-    /// Returns whether a needed column has a floating-point type. The caller must then fetch the row
-    /// of each key that [may have a zero](memcomparable::may_have_float_zero).
+    /// Returns whether a needed column has a floating-point type. The caller must then fetch the
+    /// row of each key that [may have a zero](memcomparable::may_have_float_zero).
     pub fn has_floats(&self) -> bool {
         self.columns.iter().any(|column| column.target.is_some() && is_float(column.ty))
     }
@@ -206,8 +206,8 @@ fn is_float(ty: SqlType) -> bool {
 }
 
 impl IndexDef {
-    /// Returns the columns that precede the primary key in the entries of this index of `table`: the
-    /// key columns, and then the `INCLUDE` columns that an index-only scan could decode.
+    /// Returns the columns that precede the primary key in the entries of this index of `table`:
+    /// the key columns, and then the `INCLUDE` columns that an index-only scan could decode.
     ///
     /// The keys of a cold table must fit in a block, so they include only values of a fixed size.
     pub fn stored_columns(&self, table: &TableDef) -> Cow<'_, [IndexColumn]> {

@@ -486,8 +486,8 @@ fn decode_collated(ty: CollatedType, input: &mut KeyReader) -> SqlResult<Datum> 
 
 /// The byte that precedes a field of a row.
 ///
-/// `RECORD_END` stands for any number of NULL fields, and sorts after `FIELD` and `NULL_FIELD`. A key
-/// therefore stays the same when its type gets another attribute.
+/// `RECORD_END` stands for any number of NULL fields, and sorts after `FIELD` and `NULL_FIELD`. A
+/// key therefore stays the same when its type gets another attribute.
 const FIELD: u8 = 0;
 const NULL_FIELD: u8 = 1;
 const RECORD_END: u8 = 2;

@@ -2,7 +2,8 @@
 //!
 //! A *partitioned table* is an ordinary table that never has rows. Each of its *partitions* is an
 //! ordinary table too, with its own storage, column order and distribution, and a constraint that
-//! confines its rows to its *bound*. A partition can itself be partitioned. The others are *leaves*.
+//! confines its rows to its *bound*. A partition can itself be partitioned. The others are
+//! *leaves*.
 //!
 //! ```text
 //!   event, by RANGE (day) ─┬─ event_2025  FROM ('2025-01-01') TO ('2026-01-01')   cold, tier archive
@@ -37,15 +38,16 @@ pub struct Partitioning {
     pub constraint: Option<Bytes>,
     /// The indexes, constraints and triggers that are copies of the parent's.
     pub inherited: Vec<Inherited>,
-    /// The foreign keys that reference an ancestor, each with its table. Adding one thus gives every
-    /// partition a new definition. Entries may outlive their keys.
+    /// The foreign keys that reference an ancestor, each with its table. Adding one thus gives
+    /// every partition a new definition. Entries may outlive their keys.
     pub referencing_keys: Vec<(TableId, ConstraintId)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionKey {
     pub strategy: PartitionStrategy,
-    /// The positions of the key columns. An expression is a hidden generated column, as in an index.
+    /// The positions of the key columns. An expression is a hidden generated column, as in an
+    /// index.
     pub columns: Vec<u16>,
 }
 

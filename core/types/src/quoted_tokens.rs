@@ -1,13 +1,13 @@
 //! Finds the quoted identifiers and plain string literals in SQL text (PostgreSQL manual, "Lexical
 //! Structure").
 //!
-//! [Stored references](crate::stored_name) are replaced only where they are whole tokens. A name that
-//! was substituted inside a string or a comment could end it, and so inject SQL into a dump.
+//! [Stored references](crate::stored_name) are replaced only where they are whole tokens. A name
+//! that was substituted inside a string or a comment could end it, and so inject SQL into a dump.
 
 use std::ops::Range;
 
-/// Returns the byte ranges of the quoted identifiers and single-quoted strings in `text`, with their
-/// quotes. Skips comments, dollar-quoted strings and escape strings.
+/// Returns the byte ranges of the quoted identifiers and single-quoted strings in `text`, with
+/// their quotes. Skips comments, dollar-quoted strings and escape strings.
 pub fn quoted_tokens(text: &str) -> impl Iterator<Item = Range<usize>> {
     // An escape string can continue in another literal, after white space and comments.
     let (mut at, mut has_escapes) = (0, false);

@@ -16,8 +16,8 @@ use crate::SqlType;
 use crate::interned::{DROPPED_NAME, Definition, Handle};
 use crate::sql_type::TypeInfo;
 
-/// The types that the bounds may have. `integer`, `bigint` and `date` are missing because their bounds
-/// are always canonicalized, and strings because their order depends on a collation.
+/// The types that the bounds may have. `integer`, `bigint` and `date` are missing because their
+/// bounds are always canonicalized, and strings because their order depends on a collation.
 pub const SUBTYPES: [SqlType; 10] = [
     SqlType::Int2,
     SqlType::Float4,

@@ -551,8 +551,8 @@ impl<'a> RowRef<'a> {
     }
 
     /// Moves the bytes that follow `out[row]`, a row with the same header as this one, into its
-    /// `index`th variable-width column. Returns `false` if the end offsets would need another width,
-    /// or if the row is corrupt or may become too large.
+    /// `index`th variable-width column. Returns `false` if the end offsets would need another
+    /// width, or if the row is corrupt or may become too large.
     fn splice_variable(&self, index: usize, row: Range<usize>, out: &mut Vec<u8>) -> bool {
         let copy = RowRef { bytes: &out[row.clone()], ..*self };
         let old = index.checked_sub(1).map_or(0, |previous| copy.end(previous))..copy.end(index);

@@ -60,8 +60,8 @@ pub struct ColumnDef {
 }
 
 impl ColumnDef {
-    /// The name of the hidden column that holds `xmin`. It is a generated column whose expression is
-    /// volatile, so that every write stores a new value.
+    /// The name of the hidden column that holds `xmin`. It is a generated column whose expression
+    /// is volatile, so that every write stores a new value.
     pub const ROW_VERSION: &str = "_row_version";
 
     pub fn is_row_version(&self) -> bool {
@@ -159,8 +159,8 @@ pub struct ViewDef {
     /// For each column, the number of the column of `base` that it shows, or 0 if it is computed.
     /// It is empty for a view from release 0.1.
     pub base_columns: Vec<u32>,
-    /// For each column, the OID and column number of the relation column that it shows, or zeros if it
-    /// is computed. It is empty for a view from before format 4.
+    /// For each column, the OID and column number of the relation column that it shows, or zeros if
+    /// it is computed. It is empty for a view from before format 4.
     pub origins: Vec<(u32, u32)>,
     pub options: ViewOptions,
 }
@@ -233,9 +233,9 @@ impl TierRef {
     }
 }
 
-/// Returns the distribution key of a table that declares none: the first column of `primary_key`, so
-/// that rows with a common key prefix are stored together. If the column's type has too few values
-/// to fill the buckets, as `boolean` and enum types do, the key extends to the next column.
+/// Returns the distribution key of a table that declares none: the first column of `primary_key`,
+/// so that rows with a common key prefix are stored together. If the column's type has too few
+/// values to fill the buckets, as `boolean` and enum types do, the key extends to the next column.
 pub fn default_distribution_key(
     primary_key: &[ColumnIndex],
     columns: &[ColumnDef],
@@ -351,8 +351,8 @@ impl IndexDef {
         self.unique || self.options.is_global()
     }
 
-    /// Returns the columns, besides the primary key, on which the [entry](IndexDef::has_entries) of a
-    /// row depends.
+    /// Returns the columns, besides the primary key, on which the [entry](IndexDef::has_entries) of
+    /// a row depends.
     pub fn entry_columns(&self) -> impl Iterator<Item = ColumnIndex> {
         let is_global = self.options.is_global();
         let keys = if self.unique || is_global { &self.columns[..] } else { &[] };
@@ -443,8 +443,8 @@ pub struct Constraints {
     pub foreign_keys: Vec<ForeignKeyDef>,
     /// The tables that have foreign keys referencing this table, possibly including itself.
     pub referenced_by: Vec<TableId>,
-    /// The foreign keys, of this table or referencing it, that `DISABLE TRIGGER ALL` has suspended for
-    /// changes to this table. Some may have been dropped since.
+    /// The foreign keys, of this table or referencing it, that `DISABLE TRIGGER ALL` has suspended
+    /// for changes to this table. Some may have been dropped since.
     pub disabled_keys: Vec<ConstraintId>,
     /// The triggers, sorted by name, which is the order in which they fire.
     pub triggers: Vec<crate::trigger::TriggerDef>,
@@ -485,7 +485,8 @@ pub struct ForeignKeyDef {
     /// The referenced table's unique index on the referenced columns.
     pub index: IndexId,
     pub on_delete: ReferentialAction,
-    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for all.
+    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for
+    /// all.
     pub delete_sets: Vec<u16>,
     pub on_update: ReferentialAction,
     /// Whether the key is `MATCH FULL`, which requires its columns to be either all NULL or all
@@ -823,7 +824,8 @@ impl TableDef {
         tables
     }
 
-    /// Returns whether `key` references this table or an ancestor, and so possibly rows of this table.
+    /// Returns whether `key` references this table or an ancestor, and so possibly rows of this
+    /// table.
     pub fn is_referenced_by(&self, key: &ForeignKeyDef) -> bool {
         key.references == self.id || self.partitioning.ancestors.contains(&key.references)
     }
@@ -857,8 +859,8 @@ impl TableDef {
         self.view().is_none()
     }
 
-    /// Returns whether `index` has every distribution column, so that rows with equal keys in it are
-    /// in the same bucket.
+    /// Returns whether `index` has every distribution column, so that rows with equal keys in it
+    /// are in the same bucket.
     pub fn is_distribution_key_in(&self, index: &IndexDef) -> bool {
         let is_indexed = |column: &ColumnIndex| index.columns.iter().any(|c| c.column == *column);
         self.distribution_columns().iter().all(is_indexed)

@@ -148,8 +148,8 @@ impl Wire for IndexMethod {
 wire_struct!(Expiry { expression, is_inherited });
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
 
-/// Disabled keys follow the referencing tables, after the invalid OID 0, so that the definitions in a
-/// backup of format 1 decode unchanged.
+/// Disabled keys follow the referencing tables, after the invalid OID 0, so that the definitions in
+/// a backup of format 1 decode unchanged.
 impl Wire for Constraints {
     fn write(&self, w: &mut Writer) {
         let mut oids = self.referenced_by.clone();

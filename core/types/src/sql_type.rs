@@ -80,8 +80,8 @@ macro_rules! sql_types {
             /// A user-defined enum type.
             Enum(EnumType),
             EnumArray(EnumType),
-            /// A user-defined composite type, the row type of a relation, or a `record` whose fields
-            /// are known.
+            /// A user-defined composite type, the row type of a relation, or a `record` whose
+            /// fields are known.
             Composite(CompositeType),
             /// An array of a named composite type. Other rows are elements of `RecordArray`.
             CompositeArray(CompositeType),

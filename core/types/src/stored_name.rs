@@ -97,8 +97,8 @@ pub fn referenced_oids(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Replaces each reference in `text` with `name(oid)`, or with its stored name if that is `None`.
-/// A reference to an operator becomes its plain name. A text search configuration is stored as a call
-/// without arguments, which is replaced as a whole if its name is a `regconfig` literal.
+/// A reference to an operator becomes its plain name. A text search configuration is stored as a
+/// call without arguments, which is replaced as a whole if its name is a `regconfig` literal.
 pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
     let plain = with_operator_schemas(text, |_| None);
     let text = plain.as_str();
@@ -152,8 +152,8 @@ fn starts_with_any_subquery(text: &str) -> bool {
     operand.starts_with("SELECT ") || operand.starts_with("WITH ")
 }
 
-/// Returns `text` with `new(oid)` in place of the OID of each reference, and of each literal such as
-/// `'16390'::regclass`.
+/// Returns `text` with `new(oid)` in place of the OID of each reference, and of each literal such
+/// as `'16390'::regclass`.
 pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
     replace_quoted(text, |token, following| match token.strip_prefix(PREFIX) {
         Some(rest) => Some(qualifier(new(rest.strip_suffix('"')?.parse().ok()?))),

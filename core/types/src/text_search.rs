@@ -39,8 +39,8 @@ pub(crate) static TSQUERY: ByteCodec = ByteCodec {
 };
 
 impl SqlType {
-    /// Returns whether this is `regconfig` or `regdictionary`. Unlike the OID alias types, these name
-    /// only built-in objects, so they need no catalog.
+    /// Returns whether this is `regconfig` or `regdictionary`. Unlike the OID alias types, these
+    /// name only built-in objects, so they need no catalog.
     #[inline]
     pub fn is_search_object(self) -> bool {
         matches!(self, SqlType::Regconfig | SqlType::Regdictionary)
@@ -80,8 +80,8 @@ fn built_in_name(text: &str) -> Option<String> {
     schema.is_none_or(|schema| schema == "pg_catalog").then_some(name)
 }
 
-/// Looks up a built-in configuration by its name, which may be qualified. Fails with `42704` if there
-/// is none.
+/// Looks up a built-in configuration by its name, which may be qualified. Fails with `42704` if
+/// there is none.
 pub fn configuration(text: &str) -> SqlResult<Configuration> {
     let name = built_in_name(text);
     let found = Configuration::all().find(|known| Some(known.name()) == name.as_deref());

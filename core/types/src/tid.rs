@@ -43,8 +43,8 @@ pub fn from_key(key: &[Datum]) -> Datum {
     Datum::Bytea(writer.into_vec().into())
 }
 
-/// Returns the lowest and the highest identifier in the last block, which has no rows. A client that
-/// divides a table into ranges ends the last one there.
+/// Returns the lowest and the highest identifier in the last block, which has no rows. A client
+/// that divides a table into ranges ends the last one there.
 pub fn last_block() -> [Datum; 2] {
     [0, u16::MAX].map(|offset| Datum::Bytea(short_bytes(u32::MAX, offset).into()))
 }

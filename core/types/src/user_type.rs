@@ -52,8 +52,8 @@ pub struct DomainDef {
     pub typmod: i32,
     pub nullable: bool,
     pub default: Option<StoredTree>,
-    /// The `CHECK` constraints: those of the [`base`](Self::base) domain, followed by its own sorted
-    /// by name. Their conditions refer to `VALUE` as column 0.
+    /// The `CHECK` constraints: those of the [`base`](Self::base) domain, followed by its own
+    /// sorted by name. Their conditions refer to `VALUE` as column 0.
     pub checks: Vec<CheckDef>,
     /// Whether this stands for the domain's array type. `ty` is then an array of the base type, and
     /// the constraints apply to each element.

@@ -1,7 +1,7 @@
 //! Blocks of encoded row writes, for bulk loads.
 //!
-//! A block has the encoding of a list of [`RowWrite`]s, so requests and log entries contain it as it
-//! is. Its writes are read in place. They cost no allocation and no reference count on their way
+//! A block has the encoding of a list of [`RowWrite`]s, so requests and log entries contain it as
+//! it is. Its writes are read in place. They cost no allocation and no reference count on their way
 //! from a sorter, through the log, into the leaves of a tree.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -54,7 +54,8 @@ impl WriteBlock {
         block.finish()
     }
 
-    /// Returns the block that has these [bytes](WriteBlock::as_bytes), or `None` if they are invalid.
+    /// Returns the block that has these [bytes](WriteBlock::as_bytes), or `None` if they are
+    /// invalid.
     pub fn from_bytes(bytes: Bytes) -> Option<WriteBlock> {
         let (mut count, mut size) = (0, 0);
         while size < bytes.len() {

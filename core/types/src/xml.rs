@@ -10,8 +10,8 @@ const PREDEFINED_ENTITIES: [&[u8]; 5] = [b"amp", b"apos", b"gt", b"lt", b"quot"]
 /// The evaluation steps for reading one tag, attribute or piece of text.
 const EVENT_STEPS: usize = 30;
 
-/// Fails with `2200N` unless `text` is well-formed XML content, which may have several root elements
-/// or none. A document type declaration is not interpreted, so any entity may follow one.
+/// Fails with `2200N` unless `text` is well-formed XML content, which may have several root
+/// elements or none. A document type declaration is not interpreted, so any entity may follow one.
 pub fn check(text: &str) -> SqlResult<()> {
     check_events(text).map_err(|detail| {
         SqlError::new(SqlState::InvalidXmlContent, "invalid XML content").with_detail(detail)

@@ -4,7 +4,8 @@
 //! After such a rotation, the inner product of the signs with a query estimates the cosine of the
 //! two vectors without bias, and its error has a known standard deviation whatever the data. A
 //! search examines rows in the order of their bounds, and stops at the first bound that exceeds the
-//! distance of its last result. Data that the codes separate badly therefore costs time, not recall.
+//! distance of its last result. Data that the codes separate badly therefore costs time, not
+//! recall.
 //!
 //! ```text
 //!   code    norm: f32 │ scale: f32 │ deviation: f32 │ signs: 64 per word        all little-endian
@@ -13,8 +14,8 @@
 //! A code depends only on its vector, so an index needs no training, and all replicas have the same
 //! entries.
 //!
-//! Source: J. Gao and C. Long, "RaBitQ: Quantizing High-Dimensional Vectors with a Theoretical Error
-//! Bound for Approximate Nearest Neighbor Search", 2024.
+//! Source: J. Gao and C. Long, "RaBitQ: Quantizing High-Dimensional Vectors with a Theoretical
+//! Error Bound for Approximate Nearest Neighbor Search", 2024.
 
 use crate::distance;
 
@@ -161,8 +162,8 @@ impl Estimator {
         }
     }
 
-    /// Returns the value with which [bounds](Estimator::next_within) are compared in place of `distance`.
-    /// It is infinite for NaN, which sorts last.
+    /// Returns the value with which [bounds](Estimator::next_within) are compared in place of
+    /// `distance`. It is infinite for NaN, which sorts last.
     pub fn rank(&self, distance: f64) -> f32 {
         let rank = if self.metric == Metric::Euclidean { distance * distance } else { distance };
         // Allow for the rounding errors of a bound that is otherwise tight.
@@ -170,11 +171,12 @@ impl Estimator {
         if rank.is_nan() { f32::INFINITY } else { rank }
     }
 
-    /// Advances `entries` past the next one whose bound is at most `limit`, and returns that bound and
-    /// entry. Each item of `entries` is a code and the entry that it belongs to.
+    /// Advances `entries` past the next one whose bound is at most `limit`, and returns that bound
+    /// and entry. Each item of `entries` is a code and the entry that it belongs to.
     ///
-    /// The *bound* of a code is very likely at most the [rank](Estimator::rank) of the distance between
-    /// its vector and the query. That of the empty code, which stands for NULL, is infinite.
+    /// The *bound* of a code is very likely at most the [rank](Estimator::rank) of the distance
+    /// between its vector and the query. That of the empty code, which stands for NULL, is
+    /// infinite.
     #[allow(unsafe_code, reason = "the baseline of x86-64 has no instruction that counts bits")]
     pub fn next_within<'a, T>(
         &self,
@@ -216,7 +218,8 @@ impl Estimator {
         }
     }
 
-    /// Returns the bound of `code`. A result above `limit` may be too low, but is still above `limit`.
+    /// Returns the bound of `code`. A result above `limit` may be too low, but is still above
+    /// `limit`.
     #[inline(always)]
     fn bound(&self, code: &[u8], limit: f32) -> f32 {
         let Some((header, signs)) = code.split_first_chunk::<HEADER_BYTES>() else {

@@ -3,9 +3,10 @@
 //! compare-and-set finds its expected value.
 //!
 //! Linearizability is compositional (Herlihy and Wing 1990), so each key is checked separately.
-//! [`zone_check`] does so in O(n log n) if every value is written once and there is no compare-and-set,
-//! and [`linearizability_search`] handles all other cases. An operation with an unknown outcome may take effect at
-//! any time after its invocation, or never. Every register starts as nil.
+//! [`zone_check`] does so in O(n log n) if every value is written once and there is no
+//! compare-and-set, and [`linearizability_search`] handles all other cases. An operation with an
+//! unknown outcome may take effect at any time after its invocation, or never. Every register
+//! starts as nil.
 
 mod linearizability_search;
 mod zone_check;

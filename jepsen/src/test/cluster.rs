@@ -142,8 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Permanently removes the instances of a node from the cluster by running `basalt expel --force`
-    /// against another node.
+    /// Permanently removes the instances of a node from the cluster by running `basalt expel
+    /// --force` against another node.
     pub async fn expel(&mut self, node: usize) -> Result<(), String> {
         let other = (node + 1) % self.nodes.len();
         let session = Session::open_admin(&self.nodes[other].folder).await?;

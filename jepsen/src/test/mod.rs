@@ -53,8 +53,8 @@ pub struct Arguments {
     /// strong-read-committed, and the other workloads keep their checks.
     #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Isolation::Serializable)]
     isolation: Isolation,
-    /// Replicas that serve queries and read-only transactions. Reads on followers are strict, so the
-    /// checks are the same.
+    /// Replicas that serve queries and read-only transactions. Reads on followers are strict, so
+    /// the checks are the same.
     #[arg(long, value_enum, value_name = "REPLICAS", default_value_t = ReadPreference::Leader)]
     read_preference: ReadPreference,
     /// Store every third key in a table that is DISTRIBUTED GLOBALLY, so that transactions use

@@ -164,7 +164,8 @@ impl Node {
         Ok(())
     }
 
-    /// Starts `release` in place of the process, which first gets time to shut down if `is_graceful`.
+    /// Starts `release` in place of the process, which first gets time to shut down if
+    /// `is_graceful`.
     pub async fn restart_with(
         &mut self,
         release: Release,

@@ -17,9 +17,9 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const CATALOG: &str = "SELECT concat_ws(' ', relname, relnatts, relacl) FROM pg_class \
                        WHERE relname LIKE 'round%' AND relkind = 'r' ORDER BY oid";
 
-/// Runs rounds of DDL through the admin sockets in `node_dirs`, and never returns. Each round is one
-/// transaction that replaces the table and role of the last one. `acknowledged` receives the number
-/// of the last round that is known to have committed.
+/// Runs rounds of DDL through the admin sockets in `node_dirs`, and never returns. Each round is
+/// one transaction that replaces the table and role of the last one. `acknowledged` receives the
+/// number of the last round that is known to have committed.
 pub async fn run(node_dirs: Vec<PathBuf>, acknowledged: &Cell<u64>) -> Infallible {
     for (round, folder) in (1..).zip(node_dirs.iter().cycle()) {
         // A round whose outcome is unknown leaves its table behind, which is harmless.
@@ -39,8 +39,8 @@ pub async fn run(node_dirs: Vec<PathBuf>, acknowledged: &Cell<u64>) -> Infallibl
     std::future::pending().await
 }
 
-/// Checks that all nodes come to have the same catalog, which reflects the round `acknowledged` or a
-/// later one.
+/// Checks that all nodes come to have the same catalog, which reflects the round `acknowledged` or
+/// a later one.
 pub async fn check(cluster: &Cluster, acknowledged: u64) -> Result<(), String> {
     let mut catalogs = Vec::new();
     for _ in 0..20 {

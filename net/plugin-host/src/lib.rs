@@ -14,8 +14,8 @@
 //! - Every instance maps a private copy of the library. Instances in one process therefore share no
 //!   statics, and replacing the file does not affect running code.
 //! - Libraries are never unloaded, because their thread-local destructors may still be registered.
-//!   An unchanged file is therefore loaded again only if a service has run in its last copy, so that
-//!   retries of a library that cannot be used do not fill the address space.
+//!   An unchanged file is therefore loaded again only if a service has run in its last copy, so
+//!   that retries of a library that cannot be used do not fill the address space.
 
 mod library;
 mod share_dir;

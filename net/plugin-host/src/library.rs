@@ -44,7 +44,8 @@ fn load(path: &Path) -> Result<Entry, String> {
     // a superuser has named this plugin, and the operator has placed its file.
     let library = unsafe { libloading::Library::new(path) }.map_err(reason)?;
     let library: &'static libloading::Library = Box::leak(Box::new(library));
-    // SAFETY: The interface defines the types of the two symbols, and the library is never unloaded.
+    // SAFETY: The interface defines the types of the two symbols, and the library is never
+    // unloaded.
     unsafe {
         let entry = library.get::<extern "C" fn() -> *const PluginTable>(ENTRY_SYMBOL.as_bytes());
         let entry =

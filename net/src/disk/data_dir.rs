@@ -137,12 +137,14 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             outcome => outcome?,
         }
-        // An existing directory may have just been created, by the operator or an interrupted start.
+        // An existing directory may have just been created, by the operator or an interrupted
+        // start.
         path.ancestors().take(missing.max(1)).try_for_each(DataDir::sync_parent)
     }
 
     /// Makes the name of the file or directory `path` durable. Does nothing if this process may not
-    /// read the parent, or its file system cannot be synced, as can be the case above a mount point.
+    /// read the parent, or its file system cannot be synced, as can be the case above a mount
+    /// point.
     pub fn sync_parent(path: &Path) -> io::Result<()> {
         use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
         let path = std::path::absolute(path)?;

@@ -1,9 +1,9 @@
-//! The disk threads of an instance: a main thread for the WAL and snapshots, and others that start on
-//! first use.
+//! The disk threads of an instance: a main thread for the WAL and snapshots, and others that start
+//! on first use.
 //!
-//! Writing and closing large spill files or the files of cold tables can take a long time. Each kind
-//! has its own thread, which keeps WAL writes from queuing after that work. Cold files are read by the
-//! [`SealedReader`].
+//! Writing and closing large spill files or the files of cold tables can take a long time. Each
+//! kind has its own thread, which keeps WAL writes from queuing after that work. Cold files are
+//! read by the [`SealedReader`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -79,8 +79,8 @@ impl DiskThreads {
         dir.and_then(|dir| self.separate.get_mut(dir)).unwrap_or(&mut self.main)
     }
 
-    /// Starts the thread for `dir` unless it is running, and returns whether it is. Otherwise the main
-    /// thread has to do its work.
+    /// Starts the thread for `dir` unless it is running, and returns whether it is. Otherwise the
+    /// main thread has to do its work.
     fn start_separate(&mut self, dir: &'static str) -> bool {
         if !self.separate.contains_key(dir) {
             match DiskThread::start(&self.root, self.doorbell.clone(), self.cores) {

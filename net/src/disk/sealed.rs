@@ -1,8 +1,8 @@
 //! Reads of sealed files, which statements wait for and which must not queue behind a sync.
 //!
-//! A short read is first tried on the reactor's own thread with `RWF_NOWAIT`, which succeeds only if
-//! the kernel has the data in memory. That costs a fraction of a switch to another thread. All other
-//! reads go to a pool of threads, so that the device works on many of them at once.
+//! A short read is first tried on the reactor's own thread with `RWF_NOWAIT`, which succeeds only
+//! if the kernel has the data in memory. That costs a fraction of a switch to another thread. All
+//! other reads go to a pool of threads, so that the device works on many of them at once.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -148,8 +148,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
     }
 
     /// Queues `msg` for the peer `to` on a connection for `lane`, connecting if necessary. It is
-    /// written at the end of the turn, or dropped if the queue is full. Appends `LinkUp` to `events`
-    /// if a shared link already reaches a new peer.
+    /// written at the end of the turn, or dropped if the queue is full. Appends `LinkUp` to
+    /// `events` if a shared link already reaches a new peer.
     pub fn send(
         &mut self,
         to: PeerAddr,
@@ -304,8 +304,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
     }
 
     /// Handles the close of the connection `dial` for the peer and lane in `key`, and drops its
-    /// queued messages. Appends `LinkDown` for each peer whose fast lane it carried. Reconnection is
-    /// automatic.
+    /// queued messages. Appends `LinkDown` for each peer whose fast lane it carried. Reconnection
+    /// is automatic.
     pub fn on_closed(&mut self, key: LinkKey, dial: u64, events: &mut Vec<Event<M>>) {
         let Some(link) = self.links.get_mut(&key) else { return };
         if link.dial != dial || link.state != LinkState::Up {

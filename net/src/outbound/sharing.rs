@@ -23,8 +23,8 @@ impl<P: Platform, M: Wire> OutboundLinks<P, M> {
         self.inbox.roster.borrow().own
     }
 
-    /// Sends `msg` to the peer in `key` through a shared link. Returns false if it must take the own
-    /// link instead.
+    /// Sends `msg` to the peer in `key` through a shared link. Returns false if it must take the
+    /// own link instead.
     pub(super) fn send_shared(
         &mut self,
         key: &LinkKey,

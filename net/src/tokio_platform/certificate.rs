@@ -20,7 +20,8 @@ pub fn common_name(certificate: &[u8]) -> Option<String> {
 }
 
 /// Returns the hash of a DER certificate for channel binding (RFC 5929, section 4.1), or `None` if
-/// it is malformed or the name of its signature algorithm implies no hash function, as with Ed25519.
+/// it is malformed or the name of its signature algorithm implies no hash function, as with
+/// Ed25519.
 pub fn end_point_hash(certificate: &[u8]) -> Option<Bytes> {
     let algorithm = Certificate::from_der(certificate).ok()?.signature_algorithm().oid.to_string();
     // The first OID of each pair is that of RSA, and the second that of ECDSA.

@@ -1,7 +1,7 @@
 //! TLS for client and peer connections, implemented with rustls.
 //!
-//! Unless it [requires](TlsRequired) TLS, a port also accepts plaintext, so encryption can be rolled
-//! out to a running cluster:
+//! Unless it [requires](TlsRequired) TLS, a port also accepts plaintext, so encryption can be
+//! rolled out to a running cluster:
 //!
 //! ```text
 //!   PostgreSQL      SSLRequest ──►  ◄── 'S'  ClientHello …     anything else: plaintext
@@ -287,7 +287,8 @@ pub enum MaybeTlsStream {
 #[derive(Clone, Debug)]
 pub struct SharedTlsStream {
     stream: Rc<RefCell<TlsStream<TcpStream>>>,
-    /// For an accepted stream, the hash for channel binding of the certificate that it has presented.
+    /// For an accepted stream, the hash for channel binding of the certificate that it has
+    /// presented.
     pub(super) certificate_hash: Option<Bytes>,
 }
 

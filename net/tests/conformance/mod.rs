@@ -82,8 +82,9 @@ fn tokio_host_passes_the_conformance_suite() {
     driver.stop();
 }
 
-/// Starts a process with a toy, and a conformance machine whose peer is `other`. Only the toy listens
-/// on its address, so messages pass through a shared link and a mailbox at each of its ends.
+/// Starts a process with a toy, and a conformance machine whose peer is `other`. Only the toy
+/// listens on its address, so messages pass through a shared link and a mailbox at each of its
+/// ends.
 fn start_conformance_process(addresses: &[String; 2], other: &str) -> ToyProcess {
     ToyProcess::start(addresses, |position, dir, neighbors| {
         let config = config_at(dir, &addresses[position], position == 0);

@@ -93,14 +93,14 @@ impl Client {
         Ok(self.run(Request::new(sql, params)).await?.rows)
     }
 
-    /// Runs a statement and returns its only row. Fails with [`Error::RowCount`] if there is none or
-    /// more than one.
+    /// Runs a statement and returns its only row. Fails with [`Error::RowCount`] if there is none
+    /// or more than one.
     pub async fn query_one(&self, sql: &str, params: Params<'_>) -> Result<Row, Error> {
         self.run(Request::new(sql, params)).await?.exactly_one()
     }
 
-    /// Runs a statement and returns its row, if any. Fails with [`Error::RowCount`] if there is more
-    /// than one.
+    /// Runs a statement and returns its row, if any. Fails with [`Error::RowCount`] if there is
+    /// more than one.
     pub async fn query_opt(&self, sql: &str, params: Params<'_>) -> Result<Option<Row>, Error> {
         self.run(Request::new(sql, params)).await?.at_most_one()
     }
@@ -150,8 +150,8 @@ impl Client {
     /// has returned. It should therefore have no effects outside the transaction.
     ///
     /// # Errors
-    /// Returns the error of `body` or of the commit. If `body` returns `Ok` although a statement has
-    /// failed, nothing is committed and that statement's error is returned.
+    /// Returns the error of `body` or of the commit. If `body` returns `Ok` although a statement
+    /// has failed, nothing is committed and that statement's error is returned.
     pub async fn transaction<T, E, F>(&self, body: impl FnMut(Transaction) -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>>,
@@ -186,8 +186,9 @@ impl Client {
     }
 
     /// Opens a connection that belongs to the caller, for work that needs session state or the rest
-    /// of the tokio-postgres API. It goes to a leader, or to the owner of [the key](Client::with_key).
-    /// Its statements are neither routed nor retried, and notifications are not delivered.
+    /// of the tokio-postgres API. It goes to a leader, or to the owner of [the
+    /// key](Client::with_key). Its statements are neither routed nor retried, and notifications are
+    /// not delivered.
     pub async fn session(&self) -> Result<tokio_postgres::Client, Error> {
         let tracker = &self.cluster.tracker;
         let target = Target { key: self.key.clone(), is_read_only: false };

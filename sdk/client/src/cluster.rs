@@ -141,8 +141,8 @@ impl Cluster {
         lock(&self.pools).entry(address.clone()).or_insert_with(create).clone()
     }
 
-    /// Closes expired connections and those to instances that have gone offline, and drops the pools
-    /// that nothing uses.
+    /// Closes expired connections and those to instances that have gone offline, and drops the
+    /// pools that nothing uses.
     pub fn prune_pools(&self) {
         lock(&self.pools).retain(|address, pool| {
             let is_seed = self.seeds.iter().any(|(seed, _)| seed == address);
@@ -243,7 +243,8 @@ impl Lease {
         self.finish(result)
     }
 
-    /// Prepares and executes a statement whose loss needs no special care, because it commits nothing.
+    /// Prepares and executes a statement whose loss needs no special care, because it commits
+    /// nothing.
     pub async fn run(&mut self, request: Request<'_>) -> Result<Response, Failure> {
         let prepared = self.prepare(request.sql).await?;
         self.execute(&prepared, request).await
@@ -260,8 +261,8 @@ impl Lease {
         }
     }
 
-    /// Updates the state of the connection and the router after a request. `result` is `None` if the
-    /// request was abandoned.
+    /// Updates the state of the connection and the router after a request. `result` is `None` if
+    /// the request was abandoned.
     fn finish<T>(&mut self, result: Option<Result<T, Failure>>) -> Result<T, Failure> {
         let abandoned =
             || Failure::new(Error::Unresponsive(self.address.clone()), Cause::ConnectionLost);

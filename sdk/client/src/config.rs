@@ -86,8 +86,8 @@ impl Config {
         self
     }
 
-    /// Sets the interval at which the topology is polled while nothing suggests that it has changed.
-    /// The default is 30 seconds. Failovers and bucket moves are noticed without polling.
+    /// Sets the interval at which the topology is polled while nothing suggests that it has
+    /// changed. The default is 30 seconds. Failovers and bucket moves are noticed without polling.
     #[must_use]
     pub fn refresh_interval(mut self, interval: Duration) -> Config {
         self.router.refresh_interval = interval;

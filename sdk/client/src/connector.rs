@@ -73,7 +73,8 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// Splits a configuration with several hosts into one configuration per host, each with its address.
+/// Splits a configuration with several hosts into one configuration per host, each with its
+/// address.
 pub(crate) fn seeds(config: &Config) -> Result<Vec<(Address, Config)>, Error> {
     let (hosts, ips, ports) = (config.get_hosts(), config.get_hostaddrs(), config.get_ports());
     let count = hosts.len().max(ips.len());

@@ -12,8 +12,8 @@ pub enum Error {
     /// converted. A write that fails with this error has had no effect.
     #[error("{}", describe(.0))]
     Postgres(Arc<tokio_postgres::Error>),
-    /// An instance did not accept a connection in time, or the cluster declared it offline before it
-    /// responded. A write that fails with this error has had no effect.
+    /// An instance did not accept a connection in time, or the cluster declared it offline before
+    /// it responded. A write that fails with this error has had no effect.
     #[error("the instance at {0} does not respond")]
     Unresponsive(Arc<str>),
     /// A write or commit was sent but not confirmed, for the given reason. It has either taken

@@ -24,8 +24,8 @@ impl Pool {
         Pool { permits: Arc::new(Semaphore::new(size)), idle: Mutex::default() }
     }
 
-    /// Waits for the right to use a connection. Returns it together with the most recently used idle
-    /// connection, or with `None` if the caller must open one.
+    /// Waits for the right to use a connection. Returns it together with the most recently used
+    /// idle connection, or with `None` if the caller must open one.
     pub async fn acquire(&self) -> (OwnedSemaphorePermit, Option<Connection>) {
         let permit = self.permits.clone().acquire_owned().await.expect("the semaphore stays open");
         let mut idle = lock(&self.idle);

@@ -94,8 +94,9 @@ pub(crate) struct Description {
 }
 
 impl Description {
-    /// Returns the distribution key for `params`, or `None` if there is none or it cannot be hashed.
-    /// Values are hashed in the form in which they are sent, so that any `ToSql` type works.
+    /// Returns the distribution key for `params`, or `None` if there is none or it cannot be
+    /// hashed. Values are hashed in the form in which they are sent, so that any `ToSql` type
+    /// works.
     pub fn key(&self, params: Params<'_>) -> Option<Key> {
         let mut buffer = BytesMut::new();
         self.metadata.key(|index, hasher| {

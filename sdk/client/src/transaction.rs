@@ -67,14 +67,14 @@ impl Transaction {
         Ok(self.attempt.run(Request::new(sql, params)).await?.rows)
     }
 
-    /// Runs a statement and returns its only row. Fails with [`Error::RowCount`] if there is none or
-    /// more than one.
+    /// Runs a statement and returns its only row. Fails with [`Error::RowCount`] if there is none
+    /// or more than one.
     pub async fn query_one(&self, sql: &str, params: Params<'_>) -> Result<Row, Error> {
         self.attempt.run(Request::new(sql, params)).await?.exactly_one()
     }
 
-    /// Runs a statement and returns its row, if any. Fails with [`Error::RowCount`] if there is more
-    /// than one.
+    /// Runs a statement and returns its row, if any. Fails with [`Error::RowCount`] if there is
+    /// more than one.
     pub async fn query_opt(&self, sql: &str, params: Params<'_>) -> Result<Option<Row>, Error> {
         self.attempt.run(Request::new(sql, params)).await?.at_most_one()
     }
@@ -187,7 +187,8 @@ impl Attempt {
         let target = Target { key, is_read_only: self.options.is_read_only };
         let mut lease = self.cluster.lease(&target).await?;
         lease.is_in_transaction = true;
-        // `BEGIN` is not pipelined, because the first statement would commit by itself if it failed.
+        // `BEGIN` is not pipelined, because the first statement would commit by itself if it
+        // failed.
         lease.run(Request::new(&self.options.begin_statement(), &[])).await?;
         Ok(lease)
     }

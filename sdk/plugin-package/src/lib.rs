@@ -43,7 +43,8 @@ pub struct Project {
 }
 
 impl Project {
-    /// Replaces this version's directory in `share_dir` with one that has `library`, and returns it.
+    /// Replaces this version's directory in `share_dir` with one that has `library`, and returns
+    /// it.
     pub fn install(&self, library: &Path, share_dir: &Path) -> Result<PathBuf> {
         let manifest = self.manifest()?;
         let target = share_dir.join(&self.name).join(&self.version);

@@ -141,7 +141,8 @@ fn run_seeds(spec: &Path, seeds: Range<u64>, checks_determinism: bool) -> Result
     if output.status.success() {
         return Ok(());
     }
-    // The simulator announces each seed, so the last one is known even if the plugin has crashed it.
+    // The simulator announces each seed, so the last one is known even if the plugin has crashed
+    // it.
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let Some((_, last)) = stdout.rsplit_once("running seed ") else {

@@ -1,8 +1,8 @@
 //! Tests of a plugin in simulated clusters.
 //!
-//! The simulator runs the real database and the plugin's real library on simulated clocks, disks and
-//! networks. Each *seed* determines a cluster, its faults and the clients' requests, so a failure
-//! can be replayed exactly.
+//! The simulator runs the real database and the plugin's real library on simulated clocks, disks
+//! and networks. Each *seed* determines a cluster, its faults and the clients' requests, so a
+//! failure can be replayed exactly.
 //!
 //! ```no_run
 //! use basalt_plugin_test::{Faults, Simulation};
@@ -47,8 +47,8 @@ pub enum Faults {
 /// A simulation test of the plugin that the current package builds.
 ///
 /// Each run installs the plugin in all tiers, runs the setup, and then runs the clients while the
-/// faults occur. It fails if an invariant is violated, the plugin panics, or a request fails with an
-/// unexpected error. SQL runs as a superuser.
+/// faults occur. It fails if an invariant is violated, the plugin panics, or a request fails with
+/// an unexpected error. SQL runs as a superuser.
 #[derive(Clone, Debug)]
 #[must_use = "a simulation does nothing until it is run"]
 pub struct Simulation {
@@ -130,8 +130,8 @@ impl Simulation {
         self.add_client(None, sql, arguments)
     }
 
-    /// Adds an HTTP request like [`Simulation::client`]. `request` is a path, optionally preceded by
-    /// a method and a space. The status 500 fails the test, as does 503 without faults.
+    /// Adds an HTTP request like [`Simulation::client`]. `request` is a path, optionally preceded
+    /// by a method and a space. The status 500 fails the test, as does 503 without faults.
     pub fn http_client(
         self,
         request: &str,

@@ -1,4 +1,5 @@
-//! The cancellation of background jobs. See [`PicoContext::register_job`](crate::PicoContext::register_job).
+//! The cancellation of background jobs. See
+//! [`PicoContext::register_job`](crate::PicoContext::register_job).
 
 use std::cell::{Cell, RefCell};
 use std::fmt;

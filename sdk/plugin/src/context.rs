@@ -63,8 +63,8 @@ impl PicoContext {
         self.0.id.clone()
     }
 
-    /// Returns whether this instance currently believes that it leads its replica set. Two instances
-    /// can briefly both believe it, so rely on transactions for correctness.
+    /// Returns whether this instance currently believes that it leads its replica set. Two
+    /// instances can briefly both believe it, so rely on transactions for correctness.
     pub fn is_master(&self) -> bool {
         internal::info().is_ok_and(|info| info.is_replicaset_leader)
     }
@@ -74,7 +74,8 @@ impl PicoContext {
         internal::info().is_ok_and(|info| info.ring_leader == info.instance_id)
     }
 
-    /// Opens the table `name`, whose primary key has the type `K`, for access to the columns of `R`.
+    /// Opens the table `name`, whose primary key has the type `K`, for access to the columns of
+    /// `R`.
     ///
     /// # Errors
     /// `42P01` or `42703` for a missing table or column, `42804` or `42P10` if the types do not
@@ -86,8 +87,8 @@ impl PicoContext {
     /// Implements the procedure `name`, which a migration declares with `LANGUAGE plugin`. `body`
     /// takes its input parameters and returns its output parameters.
     ///
-    /// `body` runs in a transaction, with the rules of [`sql::transaction`]. If the client has opened
-    /// a transaction block, it is part of that one, which must be serializable.
+    /// `body` runs in a transaction, with the rules of [`sql::transaction`]. If the client has
+    /// opened a transaction block, it is part of that one, which must be serializable.
     pub fn procedure<A: Columns, R: Columns>(
         &self,
         name: &str,
@@ -145,9 +146,9 @@ impl PicoContext {
         self.register(Route::Job, run).map(drop)
     }
 
-    /// Runs `body` as a transaction every `interval`, on the leader of each replica set. An error is
-    /// logged. Use [`Table::is_local`] to divide rows among the leaders, if the service runs in the
-    /// tier that stores them. The job's tag is `name`.
+    /// Runs `body` as a transaction every `interval`, on the leader of each replica set. An error
+    /// is logged. Use [`Table::is_local`] to divide rows among the leaders, if the service runs in
+    /// the tier that stores them. The job's tag is `name`.
     pub fn leader_job(
         &self,
         name: &str,

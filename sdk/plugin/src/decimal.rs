@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// A `numeric` value in decimal notation, without an exponent. It has no arithmetic: compute in SQL,
-/// or parse the text with a library.
+/// A `numeric` value in decimal notation, without an exponent. It has no arithmetic: compute in
+/// SQL, or parse the text with a library.
 ///
 /// Values compare as in SQL, so `1.50` equals `1.5`, and `NaN` is the greatest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -81,7 +81,8 @@ impl Hash for Decimal {
 impl TryFrom<f64> for Decimal {
     type Error = Error;
 
-    /// Returns the shortest decimal that converts back to `value`, or `22003` if that is not finite.
+    /// Returns the shortest decimal that converts back to `value`, or `22003` if that is not
+    /// finite.
     fn try_from(value: f64) -> Result<Decimal, Error> {
         if !value.is_finite() {
             return Err(Error::with_sqlstate("22003", format!("{value} is not a finite number")));

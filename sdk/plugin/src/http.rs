@@ -217,8 +217,8 @@ impl Request {
     }
 
     /// Checks the request's `Basic` credentials with
-    /// [`authenticate`](crate::authentication::authenticate), and returns the role's name. The handler
-    /// still runs as the plugin's role.
+    /// [`authenticate`](crate::authentication::authenticate), and returns the role's name. The
+    /// handler still runs as the plugin's role.
     ///
     /// # Errors
     /// `28P01` if they are missing or wrong.

@@ -38,14 +38,15 @@
 //!
 //! # Execution model
 //!
-//! All of a plugin's code on one instance runs on that instance's thread. Each callback, request and
-//! job has a *fiber*, which pauses only inside this crate's functions, for example while a row is
-//! fetched from another instance. Code therefore looks blocking, and shares state through `Rc` and
-//! `RefCell`.
+//! All of a plugin's code on one instance runs on that instance's thread. Each callback, request
+//! and job has a *fiber*, which pauses only inside this crate's functions, for example while a row
+//! is fetched from another instance. Code therefore looks blocking, and shares state through `Rc`
+//! and `RefCell`.
 //!
 //! - Anything that blocks the thread stops the whole instance. Use [`fiber`] and [`time`] instead
 //!   of the standard library's locks, sleeps and clocks, and [`worker`] for blocking calls.
-//! - Other fibers run during any call of the database, so do not hold a `RefCell` borrow across one.
+//! - Other fibers run during any call of the database, so do not hold a `RefCell` borrow across
+//!   one.
 //! - A panic fails its caller with SQLSTATE 38000. A canceled call unwinds in the same way.
 //! - There is no sandbox: `unsafe` code, a stack overflow or an abort ends the server process.
 //!

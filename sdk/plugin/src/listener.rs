@@ -80,8 +80,8 @@ impl PicoListener {
     /// Waits for a connection, and returns it with the client's address. Call this from a job.
     ///
     /// # Errors
-    /// `57P01` once the service is stopping, `55006` if another fiber is already waiting, or `25001` in
-    /// a transaction.
+    /// `57P01` once the service is stopping, `55006` if another fiber is already waiting, or
+    /// `25001` in a transaction.
     pub fn accept(&self) -> Result<(PicoStream, SocketAddr), PicoStreamError> {
         let Reply::Accepted { connection, peer } = call(&HostCall::Accept)? else {
             return Err(unexpected());

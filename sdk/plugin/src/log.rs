@@ -18,7 +18,8 @@ pub struct TarantoolLogger {
     mapping: Option<fn(Level) -> SayLevel>,
 }
 
-/// A level of Tarantool's log. The server writes the first four as errors, and `Verbose` as `Debug`.
+/// A level of Tarantool's log. The server writes the first four as errors, and `Verbose` as
+/// `Debug`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SayLevel {
     /// An error from which the plugin cannot recover.
@@ -123,8 +124,8 @@ impl Log for TarantoolLogger {
     fn flush(&self) {}
 }
 
-/// Sends the `log` crate's records up to the level `Debug` to the server. Does nothing if the plugin
-/// already has a logger.
+/// Sends the `log` crate's records up to the level `Debug` to the server. Does nothing if the
+/// plugin already has a logger.
 pub fn init() {
     static LOGGER: TarantoolLogger = TarantoolLogger::new();
     if log::set_logger(&LOGGER).is_ok() {

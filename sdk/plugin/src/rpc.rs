@@ -249,8 +249,9 @@ impl<'a> RequestBuilder<'a> {
     /// Sends the request and waits for the response. The handler runs at most once.
     ///
     /// # Errors
-    /// The handler's error, `42704` or `42883` for an unknown target or route, `57P03` if the request
-    /// could not be delivered, `08007` if the handler may have run, or `25001` in a transaction.
+    /// The handler's error, `42704` or `42883` for an unknown target or route, `57P03` if the
+    /// request could not be delivered, `08007` if the handler may have run, or `25001` in a
+    /// transaction.
     pub fn send(&self) -> Result<Response, Error> {
         let target = match self.target {
             RequestTarget::Any => RpcTarget::Any,

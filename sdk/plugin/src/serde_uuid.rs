@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A UUID that is serialized as its hyphenated text. It dereferences to the type of the `uuid` crate.
+/// A UUID that is serialized as its hyphenated text. It dereferences to the type of the `uuid`
+/// crate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(uuid::Uuid);
 

@@ -11,9 +11,9 @@ use crate::{CallbackResult, PicoContext};
 /// The unit of a plugin that is placed in tiers and configured. Every instance of those tiers has a
 /// value of its own.
 ///
-/// The callbacks of a plugin run one at a time, and may use the database. One that takes longer than
-/// 30 seconds is canceled. After a panic in a callback or job, the service is stopped and created
-/// again.
+/// The callbacks of a plugin run one at a time, and may use the database. One that takes longer
+/// than 30 seconds is canceled. After a panic in a callback or job, the service is stopped and
+/// created again.
 #[allow(unused_variables, reason = "the names document the parameters")]
 pub trait Service {
     /// The configuration, which is deserialized from the keys under `default_configuration` in the
@@ -24,8 +24,8 @@ pub trait Service {
     /// `ALTER PLUGIN … ENABLE`. After a restart of the instance, the start is repeated every second
     /// until it succeeds.
     ///
-    /// During an upgrade, this runs while the previous version still serves, and the upgrade may yet
-    /// be abandoned.
+    /// During an upgrade, this runs while the previous version still serves, and the upgrade may
+    /// yet be abandoned.
     fn on_start(&mut self, context: &PicoContext, config: Self::Config) -> CallbackResult<()> {
         Ok(())
     }
@@ -62,8 +62,8 @@ pub trait Service {
         Ok(())
     }
 
-    /// Checks the service every five seconds. While it fails, `_pico_service_route` shows the service
-    /// as `poison` on this instance, and RPC requests that have a choice go elsewhere.
+    /// Checks the service every five seconds. While it fails, `_pico_service_route` shows the
+    /// service as `poison` on this instance, and RPC requests that have a choice go elsewhere.
     fn on_health_check(&self, context: &PicoContext) -> CallbackResult<()> {
         Ok(())
     }
@@ -127,8 +127,8 @@ pub struct ServiceRegistry {
 type Factory = Box<dyn Fn() -> Box<dyn AnyService>>;
 
 impl ServiceRegistry {
-    /// Registers the service `name` of the manifest with the version `plugin_version`, which usually
-    /// is `env!("CARGO_PKG_VERSION")`.
+    /// Registers the service `name` of the manifest with the version `plugin_version`, which
+    /// usually is `env!("CARGO_PKG_VERSION")`.
     pub fn add<S: Service + 'static>(
         &mut self,
         name: &str,

@@ -40,8 +40,8 @@ impl Access for crate::background::CancellationToken {}
 /// [`PicoContext::table`](crate::PicoContext::table).
 ///
 /// Operations skip parsing and planning. They work on any row of the cluster, and need no message
-/// if this instance leads the row's replica set. Constraints and privileges apply as they do in SQL,
-/// and the errors are those of the equivalent statement.
+/// if this instance leads the row's replica set. Constraints and privileges apply as they do in
+/// SQL, and the errors are those of the equivalent statement.
 pub struct Table<K, R> {
     number: u32,
     types: PhantomData<fn(K) -> R>,

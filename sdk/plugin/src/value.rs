@@ -35,8 +35,8 @@ pub trait Column: Sized {
     fn from_value(value: Value) -> Result<Self, Error>;
 }
 
-/// A list of values, such as a primary key or the arguments of a procedure: `()`, one [`Column`], or
-/// a tuple of up to 12.
+/// A list of values, such as a primary key or the arguments of a procedure: `()`, one [`Column`],
+/// or a tuple of up to 12.
 pub trait Columns: Sized {
     /// Returns the kind of each value.
     fn kinds() -> Vec<ValueKind>;

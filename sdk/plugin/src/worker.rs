@@ -8,8 +8,8 @@ use crate::{Error, fiber, internal};
 /// The longest interval at which a fiber checks whether its thread has finished.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
-/// Runs `work` on a new thread, and pauses the current fiber until it returns. `work` cannot use the
-/// database. Its panic continues in the caller. If the fiber is canceled, the thread runs on.
+/// Runs `work` on a new thread, and pauses the current fiber until it returns. `work` cannot use
+/// the database. Its panic continues in the caller. If the fiber is canceled, the thread runs on.
 ///
 /// In a simulation, `work` runs on the calling fiber, so that runs stay repeatable.
 ///

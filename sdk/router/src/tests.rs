@@ -10,7 +10,8 @@ use super::*;
 const NOW: Duration = Duration::from_secs(100);
 const MS: Duration = Duration::from_millis(1);
 
-/// Returns two replica sets of three instances, `a1` to `b3`. Set `a` owns the buckets up to `split`.
+/// Returns two replica sets of three instances, `a1` to `b3`. Set `a` owns the buckets up to
+/// `split`.
 fn topology(version: u64, leaders: [&str; 2], split: u16) -> Option<Topology> {
     let instance = |name: &str| {
         let (set, leader) = (&name[..1], leaders.contains(&name));

@@ -34,8 +34,8 @@ impl ToSql for Money {
 }
 
 impl FromSql<'_> for Money {
-    /// Decodes 16-bit words: the digit count, the first digit's power of 10,000, the sign, the scale,
-    /// and then base-10,000 digits.
+    /// Decodes 16-bit words: the digit count, the first digit's power of 10,000, the sign, the
+    /// scale, and then base-10,000 digits.
     fn from_sql(_: &Type, raw: &[u8]) -> ConversionResult<Money> {
         let words: Vec<i16> =
             raw.as_chunks().0.iter().map(|word| i16::from_be_bytes(*word)).collect();

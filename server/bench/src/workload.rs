@@ -61,8 +61,9 @@ impl Terminal {
         client.transaction_with(self.options, counted).await
     }
 
-    /// Draws the home of the next operation from the partitions `1..=partitions`. The partitions are
-    /// dealt out to the terminals, which share one only if there are more terminals than partitions.
+    /// Draws the home of the next operation from the partitions `1..=partitions`. The partitions
+    /// are dealt out to the terminals, which share one only if there are more terminals than
+    /// partitions.
     pub fn home(&self, partitions: i32, rng: &mut Rng) -> i32 {
         let first = self.index % partitions;
         first + 1 + self.count * rng.i32(0..=(partitions - 1 - first) / self.count)
@@ -87,8 +88,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// Creates a check that no group of rows satisfies `violation`, an aggregate expression over the
-    /// column `x`. Each query of `parts` returns rows with the columns `keys` and `x`.
+    /// Creates a check that no group of rows satisfies `violation`, an aggregate expression over
+    /// the column `x`. Each query of `parts` returns rows with the columns `keys` and `x`.
     pub fn groups(condition: &'static str, keys: &str, parts: &[&str], violation: &str) -> Check {
         let rows = parts.join(" UNION ALL ");
         let groups = format!("SELECT {keys} FROM ({rows}) AS t ({keys}, x) GROUP BY {keys}");

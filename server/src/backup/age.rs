@@ -103,7 +103,8 @@ impl Keys {
         Ok(Keys { names, recipients: public_keys, identities, file_key: None })
     }
 
-    /// Returns the keys that an instance has been given for one object, or `None` if they are invalid.
+    /// Returns the keys that an instance has been given for one object, or `None` if they are
+    /// invalid.
     pub fn for_object(keys: ObjectKeys) -> Option<Keys> {
         let ObjectKeys { names, recipients, file_key } = keys;
         let parse = |key: &Bytes| <[u8; 32]>::try_from(&key[..]).ok().map(PublicKey::from);
@@ -220,8 +221,8 @@ impl File<'_> {
     }
 }
 
-/// Returns the valid stanzas at the start of `file` and the bytes after them, or `None` if it is not
-/// an age file.
+/// Returns the valid stanzas at the start of `file` and the bytes after them, or `None` if it is
+/// not an age file.
 fn read_stanzas(file: &[u8]) -> Option<(Vec<Stanza>, &[u8])> {
     let (mut rest, mut stanzas) = (file.strip_prefix(VERSION_LINE)?, Vec::new());
     while !rest.starts_with(MAC_TAG)

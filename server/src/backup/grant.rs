@@ -1,8 +1,8 @@
 //! Grants, each of which lets an instance read or create one object of a backup.
 //!
-//! The command's secrets never leave it. For S3, a grant has a presigned URL, which is valid for one
-//! operation and a short time. For an encrypted object, it has the public keys to encrypt for, or
-//! the key of that one file.
+//! The command's secrets never leave it. For S3, a grant has a presigned URL, which is valid for
+//! one operation and a short time. For an encrypted object, it has the public keys to encrypt for,
+//! or the key of that one file.
 
 use std::cell::OnceCell;
 use std::fs::Permissions;
@@ -60,7 +60,8 @@ fn failed(reason: impl std::fmt::Display) -> SqlError {
 
 /// Returns the encoded grant for the object of `task`, or `None` if only the command can access it.
 pub fn issue(store: &Store, task: &Task) -> SqlResult<Option<Bytes>> {
-    // A task can outlive the attempt that has started it, and must not overwrite a later one's object.
+    // A task can outlive the attempt that has started it, and must not overwrite a later one's
+    // object.
     if task.needs_conditional_write() && !store.has_conditional_writes {
         return Ok(None);
     }

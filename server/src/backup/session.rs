@@ -131,8 +131,8 @@ impl ClusterSession {
     }
 }
 
-/// Returns the settings of a URL's `target` with the `host:port` of `address`. Returns `None` for an
-/// admin socket, which has no credentials for other instances.
+/// Returns the settings of a URL's `target` with the `host:port` of `address`. Returns `None` for
+/// an admin socket, which has no credentials for other instances.
 fn redirect(target: &Target, address: &str) -> Option<Target> {
     let (mut target, (new_host, new_port)) = (target.clone(), address.rsplit_once(':')?);
     let Address::Tcp { host, port, .. } = &mut target.address else { return None };
@@ -142,8 +142,8 @@ fn redirect(target: &Target, address: &str) -> Option<Target> {
     Some(target)
 }
 
-/// Connects to `target`, and checks that it belongs to the `expected` cluster. From another network,
-/// an advertised address can lead to any server.
+/// Connects to `target`, and checks that it belongs to the `expected` cluster. From another
+/// network, an advertised address can lead to any server.
 fn connect_to_member(target: Target, expected: &Description) -> Result<Connection> {
     let mut connection = Connection::open(target)?;
     let found: Description = send(&mut connection, Request::Describe.encode()).and_then(decode)?;
@@ -196,7 +196,8 @@ impl Session for ClusterSession {
     fn report(&mut self, progress: Progress<'_>) {
         let mut shared = lock(&self.shared);
         if let Progress::Archived(_) = progress {
-            // The copy is complete, and a continuous backup would keep its connections indefinitely.
+            // The copy is complete, and a continuous backup would keep its connections
+            // indefinitely.
             shared.idle.clear();
             self.workers.iter_mut().for_each(|worker| worker.connection = None);
         }

@@ -51,8 +51,8 @@ fn directory(location: &str) -> Option<&str> {
 }
 
 impl Store {
-    /// Opens `location` as [`Store::open`] does, after creating it if it is a missing directory. Only
-    /// the owner can read that, because backups have all data and the password hashes.
+    /// Opens `location` as [`Store::open`] does, after creating it if it is a missing directory.
+    /// Only the owner can read that, because backups have all data and the password hashes.
     pub fn create(location: &str, keys: Keys) -> Result<Store> {
         if let Some(path) = directory(location) {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);

@@ -8,7 +8,8 @@ use basalt_net::BackupCall;
 
 use super::grant::GrantedObject;
 
-/// Starts a thread called `name`, which is not pinned to a core. It ends when the result is dropped.
+/// Starts a thread called `name`, which is not pinned to a core. It ends when the result is
+/// dropped.
 pub fn start_worker(name: String) -> std::io::Result<mpsc::Sender<BackupCall>> {
     let (sender, calls) = mpsc::channel::<BackupCall>();
     let serve = move || {

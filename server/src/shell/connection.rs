@@ -128,8 +128,8 @@ impl Connection {
         }
     }
 
-    /// Runs `sql` with one parameter, which like the result is in binary format. SQL errors are part
-    /// of the reply; `Err` means that the connection is lost or that `timeout` has expired.
+    /// Runs `sql` with one parameter, which like the result is in binary format. SQL errors are
+    /// part of the reply; `Err` means that the connection is lost or that `timeout` has expired.
     pub fn call(&mut self, sql: &str, parameter: Bytes, timeout: Duration) -> Result<Reply> {
         let (mut out, start) = (BytesMut::new(), Instant::now());
         let (parameters, parameter_format, result_format) =

@@ -202,7 +202,8 @@ impl Shell {
                     buffer = Buffer::default();
                     continue;
                 }
-                // Ctrl-D discards an unfinished statement, but a script may omit the last semicolon.
+                // Ctrl-D discards an unfinished statement, but a script may omit the last
+                // semicolon.
                 Line::End if is_interactive => return Ok(ControlFlow::Break(())),
                 Line::End => return self.run_items(buffer.finish(), &mut input),
             };
@@ -295,8 +296,8 @@ impl Shell {
         if self.timing {
             print_stdout(&format!("Time: {elapsed_ms:.3} ms\n"));
         }
-        // The data of a failed COPY must not run as SQL. If the end marker was read, it may have been
-        // a line of a quoted CSV field, so the position of the next statement is unknown.
+        // The data of a failed COPY must not run as SQL. If the end marker was read, it may have
+        // been a line of a quoted CSV field, so the position of the next statement is unknown.
         let continues_script = self.continue_on_error && matches!(input, Input::Script(_));
         if let Some(error) = reply.error.as_ref().filter(|_| continues_script && is_inline) {
             if copy_ended && error.code() == SqlState::BadCopyFileFormat.code() {

@@ -22,7 +22,8 @@ const KEYS: Key = GLOBAL_KEY;
 /// The number of transactions per run. At most `CONCURRENCY` of them are active at a time.
 const TRANSACTIONS: TxnId = 60;
 const CONCURRENCY: TxnId = 5;
-/// The difference between the ID of a transaction and that of the query on followers that follows it.
+/// The difference between the ID of a transaction and that of the query on followers that follows
+/// it.
 const FOLLOWER_QUERIES: TxnId = 1_000;
 /// How long a coordinator waits for a round of responses.
 const REQUEST_TIMEOUT: u64 = 400;

@@ -11,7 +11,8 @@ pub struct SeededRng {
     input: std::vec::IntoIter<u8>,
 }
 
-/// Takes all remaining input. Each choice consumes its own bytes, so a fuzzer can vary them one by one.
+/// Takes all remaining input. Each choice consumes its own bytes, so a fuzzer can vary them one by
+/// one.
 impl<'a> Arbitrary<'a> for SeededRng {
     fn arbitrary(input: &mut Unstructured<'a>) -> arbitrary::Result<SeededRng> {
         let bytes = input.bytes(input.len())?.to_vec();

@@ -63,7 +63,8 @@ pub struct Disturbances {
     pub lock_waits: LockWaits,
     /// The times at which an instance, its leadership or a link to it has come or gone.
     changes: Vec<(u64, u16)>,
-    /// The changes in the memory of each instance that has a low limit, as (time, host, free bytes).
+    /// The changes in the memory of each instance that has a low limit, as (time, host, free
+    /// bytes).
     free_memory: Vec<(u64, u16, u64)>,
     /// Each version of the catalog, with the time at which it was first seen, in order.
     catalog_versions: Vec<(CatalogVersion, u64)>,

@@ -34,9 +34,9 @@
 //! conflict that gives no [cause](Claim) is a failure. Faults of wall clocks explain
 //! nothing. The requests of all workloads are judged by the same rules.
 //!
-//! A query cannot have an unknown outcome, and a `READ ONLY` transaction cannot conflict with a write.
-//! To show how much these rules still accept, each run also [invents](INVENTED) errors for some of its
-//! successful requests, and counts those that would have been excused.
+//! A query cannot have an unknown outcome, and a `READ ONLY` transaction cannot conflict with a
+//! write. To show how much these rules still accept, each run also [invents](INVENTED) errors for
+//! some of its successful requests, and counts those that would have been excused.
 //!
 //! Errors that depend on the rows or the schema are accepted, because other checks verify them.
 
@@ -508,7 +508,8 @@ impl ErrorCauses {
         let is_flushed =
             self.has_flushes && (error.contains("flushed") || error.contains("snapshot too old"));
         // A snapshot that was taken while any schema change was committing can neither be kept nor
-        // outlive a conflict. The workers of subscriptions change the catalog without any client's request.
+        // outlive a conflict. The workers of subscriptions change the catalog without any client's
+        // request.
         let has_lost_snapshot = || {
             (overlaps_write && (named_row(error).is_some() || self.is_read_only(request))
                 || error.contains("while a schema change was committing"))

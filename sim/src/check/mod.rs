@@ -223,8 +223,8 @@ impl Monitor {
         }
     }
 
-    /// Checks that every global index has exactly the entries that its table's rows imply. `nodes` are
-    /// the instances of an idle cluster.
+    /// Checks that every global index has exactly the entries that its table's rows imply. `nodes`
+    /// are the instances of an idle cluster.
     pub fn check_global_indexes<'a>(&mut self, nodes: impl Iterator<Item = &'a Instance>) {
         if self.waivers.covers(Check::Replicas) {
             return;

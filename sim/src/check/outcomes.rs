@@ -7,8 +7,8 @@
 //!
 //! - No party commits before the primary has, unless all participants have logged final votes. No
 //!   party aborts in that case.
-//! - The primary keeps its decision while any participant is still prepared, and another participant
-//!   keeps its record while the primary is.
+//! - The primary keeps its decision while any participant is still prepared, and another
+//!   participant keeps its record while the primary is.
 
 use std::collections::{BTreeMap, BTreeSet};
 

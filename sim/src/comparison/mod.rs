@@ -1,8 +1,8 @@
 //! The comparison of generated programs on two servers, without faults.
 //!
-//! Most wrong answers need no fault and no second client, only the right combination of a statement,
-//! a table and a placement. A run on the light host is far cheaper than a whole simulation, so it can
-//! try many more combinations.
+//! Most wrong answers need no fault and no second client, only the right combination of a
+//! statement, a table and a placement. A run on the light host is far cheaper than a whole
+//! simulation, so it can try many more combinations.
 //!
 //! ```text
 //!   seed or fuzzer ──► Case ──► a simulated cluster, or a real one ──► transcript
@@ -35,13 +35,15 @@ pub use summary::Summary;
 
 /// The number of transactions per program.
 const LENGTH: usize = 100;
-/// The maximum number of runs of one program, each without the transactions that ended earlier ones.
+/// The maximum number of runs of one program, each without the transactions that ended earlier
+/// ones.
 const RUNS_MAX: usize = 6;
 
 /// A program, and the cluster on which it runs.
 #[derive(Clone)]
 pub struct Case {
-    /// The seed, which keeps the program's names apart from those of other programs on a real server.
+    /// The seed, which keeps the program's names apart from those of other programs on a real
+    /// server.
     seed: u64,
     deployment: Deployment,
     program: Program,
@@ -126,8 +128,9 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Compares `case`, and passes it to `report` with its outcome. If a mismatch ends the comparison,
-    /// repeats that without its transaction, so that a frequent bug does not hide the others.
+    /// Compares `case`, and passes it to `report` with its outcome. If a mismatch ends the
+    /// comparison, repeats that without its transaction, so that a frequent bug does not hide the
+    /// others.
     pub fn explore(&self, mut case: Case, mut report: impl FnMut(&Case, Outcome)) {
         for _ in 0..RUNS_MAX {
             let outcome = self.compare(&case);
@@ -241,7 +244,8 @@ impl Servers {
         expected: &Reply,
         actual: &Result<Reply, String>,
     ) -> Option<Difference> {
-        // The reference would agree with an internal error, or with the refusal of a valid statement.
+        // The reference would agree with an internal error, or with the refusal of a valid
+        // statement.
         let is_suspect = |reply: &Reply| {
             reply.error.as_ref().is_some_and(|error| {
                 error.sqlstate.starts_with("XX")
@@ -323,7 +327,8 @@ fn is_harmless(expected: &Reply, exchange: &Exchange) -> bool {
 }
 
 /// Runs the request of `exchange` on `oracle`. If the statement has failed on the cluster, it is
-/// undone on the oracle, so that the comparison can continue. Returns the reply, and whether it was.
+/// undone on the oracle, so that the comparison can continue. Returns the reply, and whether it
+/// was.
 fn replay(oracle: &mut dyn Server, exchange: &Exchange) -> Result<(Reply, bool), String> {
     let is_statement =
         matches!(exchange.request.purpose, Purpose::Statement(_) | Purpose::MultiStatement);

@@ -173,8 +173,8 @@ fn check_earlier_state(
     snapshot.rows.compare(&rows).map_err(|problem| format!("in {name} as of {until}, {problem}"))
 }
 
-/// Restores to the true time of one of the marks, which were inserted by `marks_ns`. The restore must
-/// have that mark, or else be refused.
+/// Restores to the true time of one of the marks, which were inserted by `marks_ns`. The restore
+/// must have that mark, or else be refused.
 fn check_restore_to_time(
     store: &mut BTreeMap<String, Bytes>,
     marks_ns: &[u64],
@@ -389,7 +389,8 @@ impl<O: ObjectStore> Workers<O> for Target {
     }
 }
 
-/// Runs `task` in an instance if the job `delegates` it and the instance accepts, and otherwise here.
+/// Runs `task` in an instance if the job `delegates` it and the instance accepts, and otherwise
+/// here.
 async fn run_task(
     session: &mut impl environment::Session,
     store: &mut impl Objects,

@@ -147,7 +147,8 @@ impl Reference {
         Ok(())
     }
 
-    /// Checks that `copy` equals its source, which had the dump `expected` from `from_ns` until now.
+    /// Checks that `copy` equals its source, which had the dump `expected` from `from_ns` until
+    /// now.
     fn check_final_state(
         &self,
         copy: &mut Target,

@@ -22,7 +22,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts a cluster with a random topology. Its buckets are still moving to the last replica set.
+    /// Starts a cluster with a random topology. Its buckets are still moving to the last replica
+    /// set.
     pub fn start(rng: &mut Rng) -> Result<Target, String> {
         let buckets = *rng.choose(&[7, 7, 64, 64, 3_001]).expect("there are choices");
         let (factor, sets) =

@@ -492,7 +492,8 @@ impl Disk {
         self.cached.files.keys().filter(is_inside)
     }
 
-    /// Returns the contents of the file at `path` without injecting faults, or `None` if it is missing.
+    /// Returns the contents of the file at `path` without injecting faults, or `None` if it is
+    /// missing.
     pub fn contents(&self, path: &str) -> Option<Vec<u8>> {
         let content = &self.inodes.get(self.cached.files.get(path)?)?.cached;
         Some(content.read(0, content.len() as usize))

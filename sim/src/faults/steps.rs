@@ -12,8 +12,8 @@
 //!                                        step.power-loss the target loses its unsynced writes
 //! ```
 //!
-//! A *chained* fault waits for an election or a restart instead, and so strikes the recovery from an
-//! earlier fault.
+//! A *chained* fault waits for an election or a restart instead, and so strikes the recovery from
+//! an earlier fault.
 
 use basalt_core::runtime::Rng;
 

@@ -1,8 +1,9 @@
 //! Cold tables.
 //!
-//! They need no operations of their own: the plan draws the engine of each table, and all checks apply
-//! unchanged. The write buffers, blocks, files and cache are so small that a few rows cause flushes,
-//! compactions and cache misses. In some plans, large transactions also spill and stage their writes.
+//! They need no operations of their own: the plan draws the engine of each table, and all checks
+//! apply unchanged. The write buffers, blocks, files and cache are so small that a few rows cause
+//! flushes, compactions and cache misses. In some plans, large transactions also spill and stage
+//! their writes.
 
 use basalt_core::runtime::Rng;
 

@@ -15,8 +15,9 @@ const TRANSFER: &str = "UPDATE account SET version = version + 1, \
 
 const INCREMENT: &str = "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2";
 
-/// The statement that each focused plan runs besides [`INCREMENT`], with one that must follow it. Most
-/// of their transactions stay in one replica set, so the clocks of the replica sets drift apart.
+/// The statement that each focused plan runs besides [`INCREMENT`], with one that must follow it.
+/// Most of their transactions stay in one replica set, so the clocks of the replica sets drift
+/// apart.
 const FOCUSED: [(&str, Option<&str>); 3] = [
     (INCREMENT, None),
     ("UPDATE counter SET version = version + 1, value = $0", None),

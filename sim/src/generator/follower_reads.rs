@@ -1,8 +1,8 @@
 //! Reads on followers.
 //!
 //! Strict reads on followers need no operations of their own: the ordinary clients set
-//! `read_preference`, and all checks apply unchanged. One additional client reads the registers with
-//! `max_staleness`.
+//! `read_preference`, and all checks apply unchanged. One additional client reads the registers
+//! with `max_staleness`.
 
 use basalt_core::runtime::Rng;
 

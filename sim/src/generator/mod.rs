@@ -1,8 +1,8 @@
 //! Generates a plan from a seed.
 //!
 //! The seed first draws a set of [features](crate::feature). The topology, clients, limits and
-//! faults then follow from those features, each from its own random stream. A [`Recipe`] can require
-//! or forbid features, and a [`Preset`] is a named recipe.
+//! faults then follow from those features, each from its own random stream. A [`Recipe`] can
+//! require or forbid features, and a [`Preset`] is a named recipe.
 //!
 //! Most runs are *dense*: clients never pause, and sizes and timeouts are so small that a few rows
 //! and a few hundred milliseconds cross every boundary. Two operations then often meet a fault at
@@ -93,7 +93,8 @@ pub fn plugin_plan(spec: SimulationSpec, seed: u64) -> Plan {
 }
 
 /// Generates the plan that a fuzzer's `input` selects: a seed, some required features, and a delay
-/// for each fault. A change near the end of the input moves one fault and keeps the rest of the run.
+/// for each fault. A change near the end of the input moves one fault and keeps the rest of the
+/// run.
 pub fn arbitrary_plan(input: &mut Unstructured<'_>) -> arbitrary::Result<Plan> {
     let (seed, mut recipe) = (input.arbitrary::<u32>()?, Recipe::default());
     for _ in 0..input.int_in_range(0..=6u8)? {

@@ -9,9 +9,9 @@
 //! | `mirror` | every statement, including those that fail or are rolled back | all statements |
 //!
 //! `committed` never runs a failing statement, `ROLLBACK` or a savepoint. A trace that an aborted
-//! transaction leaves is therefore found even if a single instance leaves it too. A bug that a single
-//! instance has in a statement that commits is invisible here; [`comparison`](crate::comparison) runs
-//! the same programs on PostgreSQL to find those.
+//! transaction leaves is therefore found even if a single instance leaves it too. A bug that a
+//! single instance has in a statement that commits is invisible here;
+//! [`comparison`](crate::comparison) runs the same programs on PostgreSQL to find those.
 
 pub mod postgres;
 mod reference;

@@ -10,7 +10,8 @@ use bytes::{Bytes, BytesMut};
 use super::serial::Database;
 use crate::workload::wire;
 
-/// The settings of each session. Compiling the generated queries would take longer than running them.
+/// The settings of each session. Compiling the generated queries would take longer than running
+/// them.
 const SETTINGS: [(&str, &str); 4] = [
     ("timezone", "UTC"),
     ("jit", "off"),

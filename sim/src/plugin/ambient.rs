@@ -1,7 +1,7 @@
 //! The time and randomness that plugin code gets from the C library.
 //!
-//! The simulator's executable replaces `clock_gettime` and `getrandom`. While a library's code runs,
-//! they answer from here, which makes the standard library's clocks and hash maps repeatable.
+//! The simulator's executable replaces `clock_gettime` and `getrandom`. While a library's code
+//! runs, they answer from here, which makes the standard library's clocks and hash maps repeatable.
 
 use std::cell::Cell;
 

@@ -1,7 +1,7 @@
 //! The plugin of the workload `plugin`.
 //!
-//! It speaks the plugin protocol directly, because a library that is linked into the simulator could
-//! not have separate statics for each instance. Its handlers test the server's promises:
+//! It speaks the plugin protocol directly, because a library that is linked into the simulator
+//! could not have separate statics for each instance. Its handlers test the server's promises:
 //!
 //! | handler | promise |
 //! |---|---|

@@ -1,9 +1,10 @@
 //! The clients of a plugin's test.
 //!
-//! The installer runs before the faults. During them, workers send the test's requests and a checker
-//! evaluates its invariants, while an operator upgrades and reconfigures the plugin. Afterward, the
-//! operator checks the eventual conditions and disables the plugin, so that the instances must
-//! release all that it held. A test whose plugin has no name runs only its scripts and requests.
+//! The installer runs before the faults. During them, workers send the test's requests and a
+//! checker evaluates its invariants, while an operator upgrades and reconfigures the plugin.
+//! Afterward, the operator checks the eventual conditions and disables the plugin, so that the
+//! instances must release all that it held. A test whose plugin has no name runs only its scripts
+//! and requests.
 
 use std::rc::Rc;
 

@@ -115,8 +115,8 @@ pub(super) fn statement(number: usize, action: DatabaseAction) -> (&'static str,
 pub(super) const INSERT: &str = "INSERT INTO inserted (id) VALUES ($1)";
 pub(super) const READ: &str = "SELECT id FROM inserted ORDER BY id";
 
-/// Generates about `count` operations that fill a database, copy it, and then drop the oldest one to
-/// make room for the next copy. `new_id` returns a new row ID for each position.
+/// Generates about `count` operations that fill a database, copy it, and then drop the oldest one
+/// to make room for the next copy. `new_id` returns a new row ID for each position.
 pub(super) fn generate_changes(count: u64, new_id: impl Fn(u64) -> i64, rng: &mut Rng) -> Vec<Op> {
     use DatabaseAction::{Connect, Create, CreateTable, Drop, Insert, Read};
     // Forced drops excuse terminated sessions, so half of the runs have none.

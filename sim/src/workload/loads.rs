@@ -1,11 +1,12 @@
 //! A client that replaces all rows of a table in each transaction, and clients that read them.
 //!
-//! A transaction usually truncates the table and loads it with `COPY` or `INSERT`, which can store the
-//! rows before the commit. All rows have the number of their load, which another table records with
-//! their count. A reader must see exactly one load, and none that precedes an acknowledged one.
+//! A transaction usually truncates the table and loads it with `COPY` or `INSERT`, which can store
+//! the rows before the commit. All rows have the number of their load, which another table records
+//! with their count. A reader must see exactly one load, and none that precedes an acknowledged
+//! one.
 //!
-//! In some runs, the table has triggers and children instead, which maintain that count. Its rows are
-//! then deleted, joined and upserted, so that statements spill the work that
+//! In some runs, the table has triggers and children instead, which maintain that count. Its rows
+//! are then deleted, joined and upserted, so that statements spill the work that
 //! they leave for their end.
 
 use std::cell::Cell;
@@ -30,8 +31,8 @@ const SCHEMA: &str = "\
     create table load_row (id int {key}, number int not null) {distribution}; {index} \
     create table load_state (one int primary key, number int, count int); \
     insert into load_state values (1, 0, 0)";
-/// The triggers and children of `load_row`. Each row gets one note, so their triggers add 3 - 1 - 1 to
-/// the count for an insert, and subtract 1 for a cascading delete.
+/// The triggers and children of `load_row`. Each row gets one note, so their triggers add 3 - 1 - 1
+/// to the count for an insert, and subtract 1 for a cascading delete.
 const TRIGGERS: &str = "; \
     create table load_note (id int primary key, \
         owner int references load_row on update cascade on delete cascade); \
@@ -97,7 +98,8 @@ pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
     (0..=READERS).filter(|_| plan.has(Feature::Loads)).map(start).collect()
 }
 
-/// Runs the loader as client 0, or a reader. `acknowledged` is the number of the last committed load.
+/// Runs the loader as client 0, or a reader. `acknowledged` is the number of the last committed
+/// load.
 async fn run(
     mut session: Session,
     client: u64,
@@ -123,7 +125,8 @@ async fn run(
     check(&session.require(&session.request(READ)).await?, at_least)
 }
 
-/// Tries to replace the rows with those of the load `number`, and returns whether that has committed.
+/// Tries to replace the rows with those of the load `number`, and returns whether that has
+/// committed.
 async fn load(session: &mut Session, number: u64, has_triggers: bool) -> Result<bool, Problem> {
     let rng = &mut session.rng;
     let extra_rows = if has_triggers { TRIGGERED_ROWS } else { PACKED_ROWS };
@@ -192,8 +195,8 @@ fn update(number: u64, rng: &mut Rng) -> String {
     }
 }
 
-/// Sends the statement `text` with its `COPY` data. Returns `None` if it has failed, in which case the
-/// connection is closed.
+/// Sends the statement `text` with its `COPY` data. Returns `None` if it has failed, in which case
+/// the connection is closed.
 async fn send(
     session: &mut Session,
     text: &str,

@@ -101,8 +101,8 @@ pub trait Script: Debug + 'static {
         false
     }
 
-    /// Returns whether the script continues, with [`Script::on_result`], after the statement at index
-    /// `at` has failed with the SQLSTATE `code`.
+    /// Returns whether the script continues, with [`Script::on_result`], after the statement at
+    /// index `at` has failed with the SQLSTATE `code`.
     fn recovers_from(&self, _at: usize, _code: &str) -> bool {
         false
     }

@@ -1,5 +1,6 @@
 //! An operator who reads views, requests checkpoints and limits the rate of copies during the
-//! faults. The statements may fail as others do. The other clients' checks show that they harm nothing.
+//! faults. The statements may fail as others do. The other clients' checks show that they harm
+//! nothing.
 
 use basalt_core::pgwire::client::{self, ClientEvent, Login};
 use basalt_core::runtime::Rng;

@@ -22,15 +22,15 @@ use crate::plan::Plan;
 pub const TIMED_OUT: &str = "timed out";
 pub const SECOND_NS: u64 = 1_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 2 * SECOND_NS;
-/// How long a healthy cluster may take to reply. It is long because simulated time passes after each
-/// time slice, and a join of three tables can need thousands of small slices.
+/// How long a healthy cluster may take to reply. It is long because simulated time passes after
+/// each time slice, and a join of three tables can need thousands of small slices.
 const HEALTHY_REPLY_TIMEOUT_NS: u64 = 120 * SECOND_NS;
 /// How long a healthy cluster may keep failing the same request, while it still rebalances buckets
 /// or other clients change the catalog.
 const HEALTHY_RETRIES_NS: u64 = 30 * SECOND_NS;
-/// The SQLSTATEs or classes that an earlier attempt can cause while it is still running, or a plugin's
-/// callback that has no leader: an object exists already, does not exist yet, is in use or is not
-/// ready, or memory is short.
+/// The SQLSTATEs or classes that an earlier attempt can cause while it is still running, or a
+/// plugin's callback that has no leader: an object exists already, does not exist yet, is in use or
+/// is not ready, or memory is short.
 const UNSETTLED_SQLSTATES: [&str; 12] =
     ["23505", "38", "39", "3D", "3F", "42704", "4271", "42723", "42P0", "53", "55", "P0"];
 /// The interval at which a waiting client looks at the state of the cluster.
@@ -256,8 +256,8 @@ impl Session {
         self.act(ClientAction::Notify(other));
     }
 
-    /// Returns the next input of a connection whose protocol the caller handles. Returns `None` after
-    /// `timeout_ns`, or once the client is notified and `is_over` holds.
+    /// Returns the next input of a connection whose protocol the caller handles. Returns `None`
+    /// after `timeout_ns`, or once the client is notified and `is_over` holds.
     pub async fn raw_input_unless(
         &mut self,
         timeout_ns: u64,

@@ -21,8 +21,9 @@ pub fn start_connection_to(database: &str) -> (Client, BytesMut) {
     (client, bytes)
 }
 
-/// Encodes `request` as a simple query, or as its [binding](Request::binding). If `prefers_extended`
-/// is set, a single statement without `COPY` data uses the extended query protocol.
+/// Encodes `request` as a simple query, or as its [binding](Request::binding). If
+/// `prefers_extended` is set, a single statement without `COPY` data uses the extended query
+/// protocol.
 pub fn encode(request: &Request, prefers_extended: bool) -> BytesMut {
     let mut bytes = BytesMut::new();
     if let Some((statement, argument)) = request.binding() {
@@ -168,9 +169,9 @@ pub const DEGRADED: &str = "while degraded_writes is off";
 /// The message of a failure that the simulated object store injects.
 pub const STORE_FAILURE: &str = "injected failure of the object store";
 
-/// Appends the evidence for a conflict or a lack of memory to its message, which is all that histories
-/// keep of an error. `sql` is the statement that `reply` answers. A refusal by a degraded replica
-/// set becomes 57P03, because it is transient, unlike the other errors with its SQLSTATE.
+/// Appends the evidence for a conflict or a lack of memory to its message, which is all that
+/// histories keep of an error. `sql` is the statement that `reply` answers. A refusal by a degraded
+/// replica set becomes 57P03, because it is transient, unlike the other errors with its SQLSTATE.
 pub fn annotate(reply: &mut client::Reply, sql: &str) {
     if let Some(error) = reply.error.as_mut().filter(|error| error.message().ends_with(DEGRADED)) {
         error.fields.insert(b'C', "57P03".to_owned());

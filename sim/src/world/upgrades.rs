@@ -1,8 +1,8 @@
 //! A rolling upgrade beside the faults of a plan. One build plays both releases.
 //!
 //! The faults supply the restarts: a process usually returns with the new release, and sometimes
-//! with the old one. Meanwhile, an operator keeps trying to finalize the upgrade. Upgrades, rollbacks
-//! and the finalization thus coincide with commits, bucket moves, snapshots and joins.
+//! with the old one. Meanwhile, an operator keeps trying to finalize the upgrade. Upgrades,
+//! rollbacks and the finalization thus coincide with commits, bucket moves, snapshots and joins.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,8 @@ impl World<'_> {
         self.command(host, |_| Some(Body::FinalizeUpgrade { request: 1 }));
     }
 
-    /// Records whether `host` has finalized the upgrade in its last turn, and checks that it was safe.
+    /// Records whether `host` has finalized the upgrade in its last turn, and checks that it was
+    /// safe.
     pub(super) fn observe_finalization(&mut self, host: u16) {
         let Some(upgrade) = self.upgrade.as_mut().filter(|upgrade| !upgrade.is_finalized) else {
             return;

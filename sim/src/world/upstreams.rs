@@ -67,7 +67,8 @@ impl World<'_> {
         }
     }
 
-    /// Performs the request `number` of `host` if it concerns a publisher, and otherwise returns it.
+    /// Performs the request `number` of `host` if it concerns a publisher, and otherwise returns
+    /// it.
     pub(super) fn execute_upstream(
         &mut self,
         host: u16,
@@ -133,7 +134,8 @@ impl World<'_> {
         }
     }
 
-    /// Applies `input` to the connection of `client`, and completes its waiting request if possible.
+    /// Applies `input` to the connection of `client`, and completes its waiting request if
+    /// possible.
     fn update_upstream(&mut self, client: u16, input: Input) {
         let Some(Some(upstream)) = self.upstreams.get_mut(&client) else { return };
         let was_open = upstream.is_open;

@@ -6,9 +6,9 @@
 //!
 //! Each seed forms a cluster and creates tables through the admin console. Clients then run the
 //! simulator's statements and distributed transactions on any instance, while processes crash, a
-//! data center loses power and the network is partitioned. After healing, the clients finish and all
-//! data is read twice. The history is verified with the simulator's checks, which include those of
-//! `basalt-jepsen`. The seed is then run again, and must produce the same history to the
+//! data center loses power and the network is partitioned. After healing, the clients finish and
+//! all data is read twice. The history is verified with the simulator's checks, which include those
+//! of `basalt-jepsen`. The seed is then run again, and must produce the same history to the
 //! nanosecond.
 //!
 //! ```text

@@ -78,8 +78,8 @@ fn statements_that_were_rolled_back_must_leave_no_trace() {
 
 #[test]
 fn verdict_does_not_depend_on_the_rollback_of_the_reference() {
-    // The history claims that an autocommit statement aborted, so the mirror cannot undo it. This is
-    // how a rollback looks that fails on the cluster and on a single instance alike.
+    // The history claims that an autocommit statement aborted, so the mirror cannot undo it. This
+    // is how a rollback looks that fails on the cluster and on a single instance alike.
     let mut recorder = Recorder::new();
     recorder.attempt(&["insert into t values (1)"], AttemptOutcome::Aborted);
     let message = recorder.read_and_check().unwrap_err();
@@ -116,7 +116,8 @@ fn transaction_whose_marker_committed_must_be_complete() {
     assert!(recorder.read_and_check().is_err());
 }
 
-/// A query that fails or finds nothing would do so on the reference too, and so would check nothing.
+/// A query that fails or finds nothing would do so on the reference too, and so would check
+/// nothing.
 #[test]
 fn every_audit_query_finds_its_objects() {
     let mut recorder = Recorder::new();

@@ -56,8 +56,8 @@ fn the_database_passes() {
     assert!(summary.acknowledged > 5_000, "{}", summary.last_line());
 }
 
-/// Runs seeds with only `features` until one satisfies `is_reached`. All of them must pass. Unlike a
-/// fixed seed, this keeps testing the same branch when a change of the code alters the schedule.
+/// Runs seeds with only `features` until one satisfies `is_reached`. All of them must pass. Unlike
+/// a fixed seed, this keeps testing the same branch when a change of the code alters the schedule.
 ///
 /// The search starts at `last_seed`, which reached the goal when it was recorded, and usually ends
 /// there. `--nocapture` prints the seed to record.

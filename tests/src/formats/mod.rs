@@ -7,8 +7,8 @@
 //! | `builtins.txt` | the OID and name of a type or function, which stored expressions refer to |
 //!
 //! A failure means that a change would break a rolling upgrade. Do not edit the files of a release:
-//! mark the new field or variant with `#[since(n)]` instead. The files of a format that no release has
-//! yet are recorded again after each change.
+//! mark the new field or variant with `#[since(n)]` instead. The files of a format that no release
+//! has yet are recorded again after each change.
 
 mod record;
 

@@ -13,8 +13,9 @@ use super::*;
 
 /// The number of samples that are grown for each variant. Only one is recorded.
 const SAMPLES_PER_TAG: usize = 24;
-/// The number of decoded bytes after which a variant that has a sample gets no further ones. A sample
-/// is decoded once per byte, so those that contain a whole catalog would otherwise take hours.
+/// The number of decoded bytes after which a variant that has a sample gets no further ones. A
+/// sample is decoded once per byte, so those that contain a whole catalog would otherwise take
+/// hours.
 const DECODED_BYTES_PER_TAG: usize = 500_000;
 /// The number of decoder calls after which a sample is given up.
 const STEPS_MAX: usize = 4_000;

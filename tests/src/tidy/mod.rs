@@ -388,8 +388,8 @@ fn module_of(name: &str) -> Vec<String> {
     module
 }
 
-/// Returns the path under which `path` counts for layers and cycles. In the instance crate, the data
-/// and the messages of a subsystem count as parts of the low layers `state` and `message`.
+/// Returns the path under which `path` counts for layers and cycles. In the instance crate, the
+/// data and the messages of a subsystem count as parts of the low layers `state` and `message`.
 fn layered_path(mut path: Vec<String>, is_instance: bool) -> Vec<String> {
     let is_low = |name: &String| name == "state" || name == "message";
     // The transport is itself below the state.

@@ -1,8 +1,8 @@
 //! The rule about the instance's `State` that paths and Rust's visibility do not cover.
 //!
 //! Any module may add methods to `State` or to one of its parts, and a call of such a method names
-//! no module. It must nevertheless not reach a higher layer. A part is recognized by the name of its
-//! field in `State`, as in `state.cold.update_throttle()`.
+//! no module. It must nevertheless not reach a higher layer. A part is recognized by the name of
+//! its field in `State`, as in `state.cold.update_throttle()`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -54,7 +54,8 @@ pub struct AccessOutcome {
 }
 
 impl Catalog {
-    /// Executes a role or privilege statement on this catalog, which is lost if the statement fails.
+    /// Executes a role or privilege statement on this catalog, which is lost if the statement
+    /// fails.
     ///
     /// # Errors
     /// 42501 if the requester may not make the change, and PostgreSQL's errors for invalid changes.

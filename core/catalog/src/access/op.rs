@@ -1,7 +1,7 @@
 //! The effects of role and privilege statements.
 //!
-//! The ring logs these effects and not the statements. Its replicas therefore agree even if they run
-//! releases that would validate or execute a statement differently.
+//! The ring logs these effects and not the statements. Its replicas therefore agree even if they
+//! run releases that would validate or execute a statement differently.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub enum AccessOp {
         object: AclObject,
         acl: Option<Acl>,
     },
-    /// Sets the session default `name`. Removes it if `value` is `None`, and all defaults of `scope`
-    /// if `name` is.
+    /// Sets the session default `name`. Removes it if `value` is `None`, and all defaults of
+    /// `scope` if `name` is.
     SetDefault {
         scope: DefaultScope,
         name: Option<String>,

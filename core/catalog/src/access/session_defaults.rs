@@ -1,4 +1,5 @@
-//! The parameter values that new sessions start with: `ALTER DATABASE … SET` and `ALTER ROLE … SET`.
+//! The parameter values that new sessions start with: `ALTER DATABASE … SET` and `ALTER ROLE …
+//! SET`.
 
 use basalt_base::SqlResult;
 

@@ -157,8 +157,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Replaces the table's unique index at `position` with a deferrable key called `name`. That needs
-    /// a new index, because the entries of a unique one cannot have duplicates.
+    /// Replaces the table's unique index at `position` with a deferrable key called `name`. That
+    /// needs a new index, because the entries of a unique one cannot have duplicates.
     fn make_deferrable(
         &mut self,
         builder: &mut TableBuilder,

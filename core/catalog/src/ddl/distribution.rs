@@ -8,8 +8,8 @@ use super::table_builder::TableBuilder;
 use super::{DistributionRequest, Resolver};
 
 impl Resolver<'_> {
-    /// Gives the table in `builder` the distribution `request`. Its rows are rewritten if any of them
-    /// may move.
+    /// Gives the table in `builder` the distribution `request`. Its rows are rewritten if any of
+    /// them may move.
     ///
     /// # Errors
     /// `42704` for an unknown tier, or for a column whose type has no sort order.

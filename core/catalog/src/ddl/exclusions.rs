@@ -51,8 +51,8 @@ impl Resolver<'_> {
     }
 }
 
-/// Returns the name for the index of the constraint `exclusion` of `table`. `wanted` is the explicit
-/// name, if any, and `columns` is the column part of a generated one.
+/// Returns the name for the index of the constraint `exclusion` of `table`. `wanted` is the
+/// explicit name, if any, and `columns` is the column part of a generated one.
 pub(super) fn index_name(
     table: &TableDef,
     exclusion: &Exclusion,

@@ -2,8 +2,8 @@
 //! columns.
 //!
 //! A partition without an expiry of its own has a copy of its parent's. Changing the expiry thus
-//! locks and redefines every table that it applies to, and no row is deleted under the old one after
-//! the change has committed.
+//! locks and redefines every table that it applies to, and no row is deleted under the old one
+//! after the change has committed.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;

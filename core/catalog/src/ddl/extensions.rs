@@ -205,8 +205,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Checks that the operator classes of the inverted indexes of `table` accept their columns, whose types
-/// may have been altered.
+/// Checks that the operator classes of the inverted indexes of `table` accept their columns, whose
+/// types may have been altered.
 pub(super) fn check_operator_classes(table: &TableDef) -> SqlResult<()> {
     for index in &table.indexes {
         let IndexMethod::Inverted(inverted) = index.method else { continue };

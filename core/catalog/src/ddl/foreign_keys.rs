@@ -75,7 +75,8 @@ impl Resolver<'_> {
             );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
-        // A new partition copies a key to its own tree before the catalog has its copy of the index.
+        // A new partition copies a key to its own tree before the catalog has its copy of the
+        // index.
         let children = parent.constraints.referenced_by.iter();
         let children = children.filter_map(|id| self.catalog.tables.get(*id));
         let is_in_use =

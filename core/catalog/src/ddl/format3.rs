@@ -1,5 +1,5 @@
-//! The schema changes that a cluster in format 3 resolves differently. The ring leader resolves each
-//! request again and must get the same result, and it may run release 0.2.
+//! The schema changes that a cluster in format 3 resolves differently. The ring leader resolves
+//! each request again and must get the same result, and it may run release 0.2.
 
 use basalt_base::format::FormatVersion;
 

@@ -31,8 +31,8 @@ impl Functions {
         self.by_oid.get(&oid)
     }
 
-    /// Returns the user-defined function or the [built-in routine](super::built_in_routines) with this
-    /// OID.
+    /// Returns the user-defined function or the [built-in routine](super::built_in_routines) with
+    /// this OID.
     pub fn callable(&self, oid: u32) -> Option<&Arc<FunctionDef>> {
         self.by_oid(oid).or_else(|| super::built_in_routines::all().find(|def| def.oid == oid))
     }
@@ -68,9 +68,9 @@ impl Functions {
     }
 }
 
-/// Returns the OIDs of the relations, functions and types that the defaults and the SQL-standard body
-/// of `def` name, of the domains in its signature, and of an aggregate's support functions. A body
-/// that is given as a string is resolved at run time and depends on nothing.
+/// Returns the OIDs of the relations, functions and types that the defaults and the SQL-standard
+/// body of `def` name, of the domains in its signature, and of an aggregate's support functions. A
+/// body that is given as a string is resolved at run time and depends on nothing.
 pub fn bound_objects(def: &FunctionDef) -> impl Iterator<Item = u32> {
     let named = def.trees().flat_map(|tree| tree.objects()).map(|oid| oid.0);
     named.chain(def.domains().map(|domain| domain.oid)).chain(def.support_functions())
@@ -216,8 +216,8 @@ impl Catalog {
     }
 }
 
-/// Fails with 0A000 if `new` can return other results than `existing`, and a stored expression has a
-/// copy of the old body that would stay in force.
+/// Fails with 0A000 if `new` can return other results than `existing`, and a stored expression has
+/// a copy of the old body that would stay in force.
 fn check_not_inlined(
     catalog: &Catalog,
     existing: &FunctionDef,

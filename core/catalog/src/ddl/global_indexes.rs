@@ -1,7 +1,9 @@
-//! Keeps the hidden tables of [global indexes](basalt_types::global_index) in step with their tables.
+//! Keeps the hidden tables of [global indexes](basalt_types::global_index) in step with their
+//! tables.
 //!
-//! No statement mentions an index table. Instead, every resolved change is extended with the changes
-//! of index tables that it implies, so that drafts and replica sets treat them like other tables:
+//! No statement mentions an index table. Instead, every resolved change is extended with the
+//! changes of index tables that it implies, so that drafts and replica sets treat them like other
+//! tables:
 //!
 //! | change of the table | change of an index table |
 //! |---|---|

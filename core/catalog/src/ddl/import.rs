@@ -106,7 +106,8 @@ impl Catalog {
         Ok(portable)
     }
 
-    /// Returns a hash of this portable catalog. It does not depend on the tiers that store the tables.
+    /// Returns a hash of this portable catalog. It does not depend on the tiers that store the
+    /// tables.
     pub fn fingerprint(&self) -> u64 {
         let (mut catalog, tier) = (self.clone(), TierRef::default_tier(1));
         catalog.next_oid = 0;
@@ -115,8 +116,8 @@ impl Catalog {
         xxh3_64(&encoded(&catalog))
     }
 
-    /// Returns whether this is the catalog of a new cluster, apart from subscriptions to clusters and
-    /// the password of `admin`.
+    /// Returns whether this is the catalog of a new cluster, apart from subscriptions to clusters
+    /// and the password of `admin`.
     pub fn is_empty(&self) -> bool {
         let is_new = |portable: Catalog| portable.fingerprint() == Catalog::default().fingerprint();
         self.databases.relation_count() == 0 && self.portable().is_ok_and(is_new)
@@ -256,9 +257,9 @@ impl Resolver<'_> {
         current.filter(|table| !is_local_schema(&table.schema) && !request.replaced.contains(&id))
     }
 
-    /// Returns this cluster's tier for a table of `database` that another cluster has in `tier`. That
-    /// is the tier of the same name if it can store rows, and otherwise the default tier. A table at
-    /// home stays there.
+    /// Returns this cluster's tier for a table of `database` that another cluster has in `tier`.
+    /// That is the tier of the same name if it can store rows, and otherwise the default tier. A
+    /// table at home stays there.
     pub(super) fn local_tier(&self, tier: &TierRef, database: DatabaseId) -> SqlResult<TierRef> {
         if tier.is_home {
             return self.home(database);

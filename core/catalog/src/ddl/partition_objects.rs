@@ -25,7 +25,8 @@ pub(super) struct ParentChange<'a> {
     /// partition is being added.
     pub old: Option<&'a TableDef>,
     pub new: &'a TableDef,
-    /// Whether an existing table is being attached, which must already have the `CHECK` constraints.
+    /// Whether an existing table is being attached, which must already have the `CHECK`
+    /// constraints.
     pub is_attach: bool,
 }
 
@@ -358,8 +359,8 @@ pub(super) fn is_copy_of_index(
     Ok(table.declared_indexes().iter().any(|own| own.id.0 == oid && is_equivalent(own, &copy)))
 }
 
-/// Returns the error for dropping the object `link.oid` of the partition `table`, which is a copy of
-/// one that its `parent` still has. `table` is the definition before the drop.
+/// Returns the error for dropping the object `link.oid` of the partition `table`, which is a copy
+/// of one that its `parent` still has. `table` is the definition before the drop.
 pub(super) fn inherited_object_error(
     parent: &TableDef,
     table: &TableDef,

@@ -85,8 +85,8 @@ impl Resolver<'_> {
         Ok(SchemaOp::batch(state.ops).unwrap_or(change))
     }
 
-    /// Returns the actions of `request` on partitions, after checking that the user may take them and
-    /// that they were planned for the current definitions.
+    /// Returns the actions of `request` on partitions, after checking that the user may take them
+    /// and that they were planned for the current definitions.
     fn checked_alterations<'r>(
         &self,
         request: &'r DdlRequest,
@@ -251,8 +251,8 @@ fn is_only(request: &DdlRequest) -> bool {
     }
 }
 
-/// Returns the definition that makes the partitions of `new` ignore the indexes that a statement with
-/// `ONLY` has added to it, and the triggers that it has enabled or disabled.
+/// Returns the definition that makes the partitions of `new` ignore the indexes that a statement
+/// with `ONLY` has added to it, and the triggers that it has enabled or disabled.
 fn without_propagation(catalog: &Catalog, new: &TableRef) -> TableRef {
     let mut followed = TableDef::clone(new);
     if let Some(old) = catalog.tables.get(new.id) {

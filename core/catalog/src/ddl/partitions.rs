@@ -109,7 +109,8 @@ impl Resolver<'_> {
         Err(SqlError::new(state, message).with_detail(detail))
     }
 
-    /// Checks that a statement that names `table` may apply `alteration` to it, if it is a partition.
+    /// Checks that a statement that names `table` may apply `alteration` to it, if it is a
+    /// partition.
     pub(super) fn check_partition_action(
         &self,
         table: &TableDef,
@@ -173,8 +174,8 @@ impl Resolver<'_> {
             .with_hint("You may alter the constraint it derives from, instead."))
     }
 
-    /// Checks that no remaining foreign key references an ancestor of the `dropped` partition, whose
-    /// rows would vanish without a check. `is_gone` tells which tables the statement drops.
+    /// Checks that no remaining foreign key references an ancestor of the `dropped` partition,
+    /// whose rows would vanish without a check. `is_gone` tells which tables the statement drops.
     pub(super) fn check_unreferenced(
         &self,
         dropped: &TableDef,

@@ -172,8 +172,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Fails with `22023` if `def`, whose options have changed, restricts a partitioned table that it
-    /// does not publish via its root.
+    /// Fails with `22023` if `def`, whose options have changed, restricts a partitioned table that
+    /// it does not publish via its root.
     fn check_partitioned_entries(&self, def: &PublicationDef) -> SqlResult<()> {
         let mut entries =
             def.tables.iter().filter_map(|(id, of)| Some((self.catalog.by_id(*id)?, of)));
@@ -457,8 +457,8 @@ fn check_repetition(table: &str, entries: [&PublishedTable; 2]) -> SqlResult<()>
     Err(SqlError::new(SqlState::DuplicateObject, message))
 }
 
-/// Fails with `22023` if `entry` restricts a partitioned `table` whose partitions `def` publishes under
-/// their own names.
+/// Fails with `22023` if `entry` restricts a partitioned `table` whose partitions `def` publishes
+/// under their own names.
 fn check_partitioned_entry(
     def: &PublicationDef,
     table: &TableDef,

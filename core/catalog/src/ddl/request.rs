@@ -378,7 +378,8 @@ pub struct ForeignKeyRequest {
     /// The names of the referenced columns. If empty, the key references the primary key.
     pub referenced: Vec<String>,
     pub on_delete: ReferentialAction,
-    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for all.
+    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for
+    /// all.
     pub delete_sets: Vec<u16>,
     pub on_update: ReferentialAction,
     pub match_full: bool,
@@ -433,7 +434,8 @@ pub enum TableAlteration {
         name: Option<String>,
         firing: TriggerFiring,
     },
-    /// `ENABLE TRIGGER ALL`, or `DISABLE TRIGGER ALL` for false, which also applies to foreign keys.
+    /// `ENABLE TRIGGER ALL`, or `DISABLE TRIGGER ALL` for false, which also applies to foreign
+    /// keys.
     EnableAllTriggers(bool),
     RenameTo(String),
     RenameColumn {
@@ -488,7 +490,8 @@ pub enum TableAlteration {
     ValidateConstraint(String),
     /// `ALTER CONSTRAINT … NOT VALID`, after which `VALIDATE CONSTRAINT` checks the rows again.
     InvalidateConstraint(String),
-    /// Replaces index expressions, each with the position of its hidden column, and computes them again.
+    /// Replaces index expressions, each with the position of its hidden column, and computes them
+    /// again.
     RefreshExpressions(Vec<(ColumnIndex, IndexExpression)>),
     /// `ALTER CONSTRAINT`, which changes when a foreign key is checked.
     SetDeferral {

@@ -1,8 +1,8 @@
 //! Resolves a DDL request into definitions: assigns IDs, generates names and validates the request.
 //!
 //! A request is resolved when its statement runs, and again by the ring leader if the catalog has
-//! changed before the transaction commits. Resolution must therefore be deterministic: it reads only
-//! the request and the catalog, and takes OIDs from a range that the transaction has reserved.
+//! changed before the transaction commits. Resolution must therefore be deterministic: it reads
+//! only the request and the catalog, and takes OIDs from a range that the transaction has reserved.
 //!
 //! Privileges are checked both times.
 

@@ -1,9 +1,9 @@
 //! Creates one database from the catalog of a backup, in a cluster that may have any others.
 //!
 //! The database gets its final definitions at once, as a [copy](super::template) of the original:
-//! its relations have new OIDs, and its roles are this cluster's roles of the same names. It refuses
-//! connections until its rows are loaded. Until then, its definition has a [`DatabaseRestore`], and
-//! a table in [`PROGRESS_SCHEMA`] records the position of the restore.
+//! its relations have new OIDs, and its roles are this cluster's roles of the same names. It
+//! refuses connections until its rows are loaded. Until then, its definition has a
+//! [`DatabaseRestore`], and a table in [`PROGRESS_SCHEMA`] records the position of the restore.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,8 @@ fn refused(message: String) -> SqlError {
 }
 
 impl Resolver<'_> {
-    /// Resolves `request`. For [`RestoreRequest::Finish`], the catalog must be that database's view.
+    /// Resolves `request`. For [`RestoreRequest::Finish`], the catalog must be that database's
+    /// view.
     ///
     /// # Errors
     /// `3D000` if the backup lacks the database, `42P04` if this cluster has it, `42704` if this

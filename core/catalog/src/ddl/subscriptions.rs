@@ -1,4 +1,5 @@
-//! The catalog changes of `CREATE`, `ALTER` and `DROP SUBSCRIPTION`, and of a subscription's worker.
+//! The catalog changes of `CREATE`, `ALTER` and `DROP SUBSCRIPTION`, and of a subscription's
+//! worker.
 //!
 //! The statement has already exchanged whatever it needs with the publisher.
 

@@ -1,5 +1,5 @@
-//! Copies the objects of a template for `CREATE DATABASE`, and those of a [restored](super::restore)
-//! database.
+//! Copies the objects of a template for `CREATE DATABASE`, and those of a
+//! [restored](super::restore) database.
 //!
 //! As in PostgreSQL, an object has the same OID in the copy. Tables and indexes are the exception,
 //! because replica sets store them by ID. To update the references to them, the objects are encoded

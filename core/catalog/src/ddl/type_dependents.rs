@@ -1,10 +1,10 @@
 //! The effects of altering an enum, a composite type, a collation or the row type of a relation on
 //! the objects that use it.
 //!
-//! A type embeds its definition, so that rows and plans can be read without the catalog. After every
-//! schema change, the copies in other types, tables and function signatures are therefore replaced.
-//! No row is rewritten, because stored values refer to labels and fields by ID. Changes that would
-//! make stored values, keys or stored trees invalid are refused.
+//! A type embeds its definition, so that rows and plans can be read without the catalog. After
+//! every schema change, the copies in other types, tables and function signatures are therefore
+//! replaced. No row is rewritten, because stored values refer to labels and fields by ID. Changes
+//! that would make stored values, keys or stored trees invalid are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -246,7 +246,8 @@ impl AlteredTypes {
         Ok(table)
     }
 
-    /// Updates the bounds and the partition constraint of `table`, whose columns have the old types.
+    /// Updates the bounds and the partition constraint of `table`, whose columns have the old
+    /// types.
     fn update_partitioning(&self, table: &mut TableDef) -> SqlResult<()> {
         let key = table.partitioning.key.iter().flat_map(|key| &key.columns);
         let types: Vec<SqlType> = key.map(|at| table.columns[usize::from(*at)].ty).collect();

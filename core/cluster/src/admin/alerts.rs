@@ -30,7 +30,8 @@ const BLOCKED_MOVE_SECONDS_MAX: u64 = 3;
 const IDLE_SECONDS_MAX: u64 = 600;
 /// The lag in seconds at which a replication slot that is being read raises an alert.
 const SLOT_LAG_SECONDS_MAX: u64 = 600;
-/// The age in seconds at which an in-doubt transaction raises an alert. A failover resolves it sooner.
+/// The age in seconds at which an in-doubt transaction raises an alert. A failover resolves it
+/// sooner.
 const IN_DOUBT_SECONDS_MAX: u64 = 5;
 /// The remaining lifetime of a TLS certificate, in seconds, below which it raises an alert.
 const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
@@ -597,7 +598,8 @@ pub fn subscription_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert>
         .collect()
 }
 
-/// Adds notices for the hot spots that no move can remedy, and for pinned buckets that do not arrive.
+/// Adds notices for the hot spots that no move can remedy, and for pinned buckets that do not
+/// arrive.
 fn add_load_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
     const ARRIVAL_SECONDS_MAX: u64 = 60;
     let ring = view.ring;

@@ -31,8 +31,8 @@ pub struct GovernorView<'a> {
 /// and when the ring leader changes.
 pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
-/// How long a leaving replica set may keep all of its remaining buckets before its drain is reported
-/// as stalled.
+/// How long a leaving replica set may keep all of its remaining buckets before its drain is
+/// reported as stalled.
 pub const DRAIN_STALL_TIME: Duration = Duration::from_secs(30);
 
 /// The microseconds by which a wall clock may differ from the cluster's time and still be used.

@@ -2,8 +2,9 @@
 //! it after its last.
 //!
 //! All copies are made from the oldest one, so that two sources never send to the same destination.
-//! A copy is dropped only while a replica set that is not leaving has another. Leaving is permanent,
-//! so the replica set that starts to leave last never drops its copy, however late a step arrives.
+//! A copy is dropped only while a replica set that is not leaving has another. Leaving is
+//! permanent, so the replica set that starts to leave last never drops its copy, however late a
+//! step arrives.
 
 use basalt_base::GroupId;
 use std::collections::BTreeSet;

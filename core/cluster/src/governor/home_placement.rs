@@ -1,7 +1,7 @@
 //! The choice of the replica sets that own the buckets of a [home](crate::homes).
 //!
-//! Unless a database sets their number, the memory of [lasting rows](crate::health::RowBytes) decides
-//! it, as a share of the lowest limit in each replica set:
+//! Unless a database sets their number, the memory of [lasting rows](crate::health::RowBytes)
+//! decides it, as a share of the lowest limit in each replica set:
 //!
 //! | condition | result |
 //! |---|---|
@@ -136,8 +136,8 @@ pub(super) fn next_replacement(candidates: &[Candidate]) -> Option<Transfer> {
     })
 }
 
-/// Returns the transfer that brings a home to the replica set `to`, to which it is pinned, unless it
-/// is there or `to` lacks the room.
+/// Returns the transfer that brings a home to the replica set `to`, to which it is pinned, unless
+/// it is there or `to` lacks the room.
 pub(super) fn next_toward_pin(candidates: &[Candidate], to: GroupId) -> Option<Transfer> {
     // This sum does not change while the home moves, so the move is not reversed halfway.
     let missing: u64 =
@@ -216,8 +216,8 @@ fn automatic_owner_count(candidates: &[Candidate], targets: &[&Candidate]) -> Op
 mod tests {
     use super::*;
 
-    /// Moves the buckets of a home that takes `percent` of one replica set's memory, eight at a time,
-    /// until none has to move. Returns how many each replica set then owns.
+    /// Moves the buckets of a home that takes `percent` of one replica set's memory, eight at a
+    /// time, until none has to move. Returns how many each replica set then owns.
     fn settle(owned: &[u32], percent: u64, wanted: Option<u16>, leaving: usize) -> Vec<u32> {
         let mut owned = owned.to_vec();
         for _ in 0..100 {

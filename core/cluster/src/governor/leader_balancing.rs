@@ -11,9 +11,9 @@
 //! transaction on several replica sets does not cross data centers between them. Replica sets that
 //! have no candidate in that domain are balanced as usual.
 //!
-//! A leadership transfer pauses the replica set, aborts its long transactions (`40001`) and can fail.
-//! Unlike other governor steps, it is therefore planned only periodically, and for at most a tenth
-//! of the replica sets at a time.
+//! A leadership transfer pauses the replica set, aborts its long transactions (`40001`) and can
+//! fail. Unlike other governor steps, it is therefore planned only periodically, and for at most a
+//! tenth of the replica sets at a time.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -137,8 +137,8 @@ const STALLED_TIMEOUTS: u64 = 16;
 /// disk stalls. It is lower, because only one replica stores the entries that commit meanwhile.
 const STALLED_TIMEOUTS_WITH_WITNESS: u64 = 2;
 
-/// The number of election timeouts for which a follower answers heartbeats while its disk stalls. It
-/// is limited, because each answer lets the leader send more entries, which wait in memory.
+/// The number of election timeouts for which a follower answers heartbeats while its disk stalls.
+/// It is limited, because each answer lets the leader send more entries, which wait in memory.
 const SLOW_DISK_TIMEOUTS: u32 = 16;
 
 /// A member forgets its leader after this many election timeouts without contact.
@@ -174,8 +174,9 @@ impl Group {
             seed,
             max_append_bytes: if tiny { 1 } else { APPEND_BYTES_MAX },
             max_inflight: if one { 1 } else { INFLIGHT_APPENDS_MAX },
-            // Followers in the ring need catalog changes promptly. In a replica set, a follower that
-            // serves a read asks for the commit index, so it can piggyback on the next message.
+            // Followers in the ring need catalog changes promptly. In a replica set, a follower
+            // that serves a read asks for the commit index, so it can piggyback on the next
+            // message.
             broadcast_commits: group == GroupId::RING,
         };
         let no_votes_before = if restarted { now + times.election_timeout() } else { now };
@@ -794,7 +795,8 @@ impl Group {
         }
     }
 
-    /// Returns whether this member is a degraded leader whose commands must wait for another replica.
+    /// Returns whether this member is a degraded leader whose commands must wait for another
+    /// replica.
     pub fn refuses_writes(&self) -> bool {
         self.is_degraded() && !self.allows_degraded_writes
     }

@@ -16,8 +16,8 @@ const ERA_SHIFT: u32 = 20;
 /// The context that marks a membership change as forced.
 const FORCED: &[u8] = b"forced";
 
-/// Returns whether a member in `term` must ignore a message from `message_term`. Local messages have
-/// the term 0.
+/// Returns whether a member in `term` must ignore a message from `message_term`. Local messages
+/// have the term 0.
 pub(super) fn is_fenced(message_term: u64, term: u64) -> bool {
     message_term != 0 && message_term >> ERA_SHIFT < term >> ERA_SHIFT
 }

@@ -20,8 +20,8 @@ const APPLY_BATCH_BYTES: u64 = 256 << 10;
 
 /// A member does not campaign while it has more than this many committed entries left to apply.
 const CAMPAIGN_BACKLOG_MAX: u64 = 4_096;
-/// The maximum size of a membership change, which can name 10,000 instances. It is the only input of
-/// `protobuf` 2, whose recursion is limited only by the size of its input (RUSTSEC-2024-0437).
+/// The maximum size of a membership change, which can name 10,000 instances. It is the only input
+/// of `protobuf` 2, whose recursion is limited only by the size of its input (RUSTSEC-2024-0437).
 const CHANGE_BYTES_MAX: usize = 80 << 10;
 
 /// The Raft role of a member in its current term. A pre-candidate counts as a candidate.
@@ -650,8 +650,8 @@ impl Node {
         Ok(self.last_index())
     }
 
-    /// Commits this member's whole log without a quorum, and makes it the only voter. The members in
-    /// `learners` stay as learners, and all others are removed and ignored from now on.
+    /// Commits this member's whole log without a quorum, and makes it the only voter. The members
+    /// in `learners` stay as learners, and all others are removed and ignored from now on.
     ///
     /// This loses the committed entries that this member lacks, and splits the group if a quorum of
     /// the former voters is still running.

@@ -141,8 +141,8 @@ pub fn duplicated(
         .with_constraint(index)
 }
 
-/// Returns the error (23503) for detaching `partition` while the foreign key `constraint`, on `columns`
-/// of `row` in table `child`, refers to one of its rows.
+/// Returns the error (23503) for detaching `partition` while the foreign key `constraint`, on
+/// `columns` of `row` in table `child`, refers to one of its rows.
 pub fn referenced_partition(
     child: &TableDef,
     partition: &TableDef,

@@ -22,8 +22,8 @@ pub enum ConstraintKind {
         key: ForeignKeyDef,
         parent: TableRef,
     },
-    /// No row may refer to a row of the detached `partition`, whose columns `key` has been mapped to.
-    /// Unlike a missing parent, this is a new violation even if the key is `NOT VALID`.
+    /// No row may refer to a row of the detached `partition`, whose columns `key` has been mapped
+    /// to. Unlike a missing parent, this is a new violation even if the key is `NOT VALID`.
     Unreferenced {
         key: ForeignKeyDef,
         partition: TableRef,
@@ -32,8 +32,8 @@ pub enum ConstraintKind {
 
 /// The SQL that checks the existing rows against a [`Constraint`].
 pub struct ViolationQueries {
-    /// A query for a number that is 0 if there is no violation. It is the faster way to confirm that,
-    /// because the plan of `first` expects to stop early.
+    /// A query for a number that is 0 if there is no violation. It is the faster way to confirm
+    /// that, because the plan of `first` expects to stop early.
     pub count: Option<String>,
     /// The query for at most one violating row.
     pub first: String,
@@ -172,7 +172,8 @@ fn neighbor_query(table: &TableDef, index: &IndexDef, columns: &[ColumnIndex]) -
     }
     let own = names(table, columns, "a");
     let operator = |at: usize| stored_name::operator(&elements[at].operator, type_at(at));
-    // A row that does not conflict with itself has a NULL or an empty range, and conflicts with none.
+    // A row that does not conflict with itself has a NULL or an empty range, and conflicts with
+    // none.
     let can_conflict = (0..elements.len()).map(|at| format!("{0} {1} {0}", own[at], operator(at)));
     let is_indexed = names(table, index.predicate().as_slice(), "a");
     let conditions = can_conflict.chain(is_indexed).collect::<Vec<_>>().join(" AND ");

@@ -1,8 +1,8 @@
 //! Row locking in a [lazy](basalt_plan::procedural::LazyPlan) query, which locks rows as they are
 //! fetched.
 //!
-//! The *candidates* are read from the query's snapshot without locks. Each fetch locks the next ones,
-//! and compares them with their latest versions:
+//! The *candidates* are read from the query's snapshot without locks. Each fetch locks the next
+//! ones, and compares them with their latest versions:
 //!
 //! | the row | action, as in PostgreSQL |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! | was changed by the cursor's own transaction | It is skipped. |
 //! | was changed by another transaction | Its new version is returned if it still qualifies. |
 //!
-//! The last case arises only at `READ COMMITTED`. Any other statement would restart, but a cursor has
-//! already returned rows. It instead reads the candidates again, with the commits of other
+//! The last case arises only at `READ COMMITTED`. Any other statement would restart, but a cursor
+//! has already returned rows. It instead reads the candidates again, with the commits of other
 //! transactions and without the later writes of its own.
 //!
 //! A row is stored under its primary key, so a change of that key looks like a deletion and an
@@ -48,8 +48,8 @@ type RowKeys = u128;
 ///
 /// [`LockPhase::Fetch`]: basalt_plan::physical::LockPhase::Fetch
 pub struct CursorLocksExec<'p> {
-    /// The input. The operator applies its topmost projections and filters to each candidate itself,
-    /// so that they are evaluated again only for a row that has changed.
+    /// The input. The operator applies its topmost projections and filters to each candidate
+    /// itself, so that they are evaluated again only for a row that has changed.
     plan: &'p Physical,
     tables: &'p [LockedTable],
     /// Whether those projections and filters are volatile.
@@ -238,8 +238,8 @@ impl<'p> CursorLocksExec<'p> {
         Ok(lock_delegated(computed, &tables, context)? == [Datum::Bool(false)])
     }
 
-    /// Adds the rows of `newer` whose keys are unknown. Each precedes the candidate that follows it in
-    /// the query's order.
+    /// Adds the rows of `newer` whose keys are unknown. Each precedes the candidate that follows it
+    /// in the query's order.
     fn merge_new_rows(&mut self, newer: &[Row], context: &ExecContext<'_>) -> SqlResult<()> {
         let (sql_runner, mut positions) = (context.sql_runner()?, BTreeMap::new());
         for (at, row) in self.candidates.iter().enumerate() {

@@ -152,8 +152,8 @@ impl ScannedKey<'_> {
         Ok(ranges)
     }
 
-    /// Returns whether reading the `refinement` is cheaper than reading all of `span`, in a scan that
-    /// already has this many `ranges`.
+    /// Returns whether reading the `refinement` is cheaper than reading all of `span`, in a scan
+    /// that already has this many `ranges`.
     fn should_refine(
         &self,
         span: &Span,

@@ -2,12 +2,12 @@
 //!
 //! The operator locks no more rows than its consumer reads. With `SKIP LOCKED` and
 //! `ORDER BY … LIMIT`, the number of rows to sort is unknown in advance, because any of them may be
-//! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
-//! again with a larger N if too many of its rows were skipped.
+//! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and
+//! runs again with a larger N if too many of its rows were skipped.
 //!
 //! In a procedural statement or a [cursor](super::cursor_locks), the rows
-//! come from an internal statement that has ended. Another one locks them, and checks that they have
-//! not changed in between.
+//! come from an internal statement that has ended. Another one locks them, and checks that they
+//! have not changed in between.
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
@@ -327,7 +327,8 @@ struct StoredRow<'p> {
 }
 
 impl<'p> StoredRow<'p> {
-    /// Returns the part of `row` that `locked` describes, or `None` if an outer join found no match.
+    /// Returns the part of `row` that `locked` describes, or `None` if an outer join found no
+    /// match.
     fn of(
         locked: &'p LockedTable,
         row: &Row,

@@ -321,8 +321,8 @@ fn eval_keys(exprs: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<
     exprs.iter().map(|expr| expr.eval(row, &context.eval)).collect()
 }
 
-/// Replaces `key` with the hash key of `values`, which are those of `exprs`. Returns false if there is
-/// none because a value is NULL.
+/// Replaces `key` with the hash key of `values`, which are those of `exprs`. Returns false if there
+/// is none because a value is NULL.
 fn write_key(exprs: &[Expr], values: &[Datum], key: &mut Vec<u8>) -> SqlResult<bool> {
     key.clear();
     for (expr, value) in exprs.iter().zip(values) {

@@ -5,11 +5,11 @@
 //!
 //! - A vector index proposes pages of rows in the order of a lower bound of their distances, until
 //!   that bound exceeds the cutoff.
-//! - A trigram index proposes the rows whose similarity can reach a threshold, which is lowered until
-//!   no other row can be within the cutoff.
+//! - A trigram index proposes the rows whose similarity can reach a threshold, which is lowered
+//!   until no other row can be within the cutoff.
 //!
-//! No row is output before the search has ended. If it turns out to be costly, as under a filter that
-//! rejects most rows, the table can therefore be scanned instead.
+//! No row is output before the search has ended. If it turns out to be costly, as under a filter
+//! that rejects most rows, the table can therefore be scanned instead.
 
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Wire, wire_struct};
@@ -34,7 +34,8 @@ use crate::storage_reader::{
 const PAGE_ROWS_MIN: usize = 64;
 const PAGE_ROWS_PER_ROW: usize = 6;
 const PAGE_ROWS_MAX: usize = 2_048;
-/// The number of candidates per chunk of a vector index beyond which a scan of the table is cheaper.
+/// The number of candidates per chunk of a vector index beyond which a scan of the table is
+/// cheaper.
 const CHUNK_CANDIDATES_MAX: usize = 4_096;
 /// The similarities for which a trigram index is searched in turn.
 const THRESHOLDS: [f64; 3] = [0.7, 0.45, 0.25];
@@ -55,8 +56,8 @@ pub struct VectorSearch {
 
 wire_struct!(VectorSearch { vector, cutoff, page_rows });
 
-/// The progress of the scan of a vector index, which is the key of its position. The entries are read
-/// in *chunks*, and the rows of each chunk in pages.
+/// The progress of the scan of a vector index, which is the key of its position. The entries are
+/// read in *chunks*, and the rows of each chunk in pages.
 #[derive(Debug, Default)]
 pub struct VectorPosition {
     /// Whether the scan has gone on to the entries of its transaction's own writes.
@@ -134,8 +135,8 @@ pub(crate) struct NearestScan<'p> {
 }
 
 impl<'p> NearestScan<'p> {
-    /// Starts the search of `index` for the `top` rows of `plan` by `distance`. Returns `None` if the
-    /// table should be scanned instead.
+    /// Starts the search of `index` for the `top` rows of `plan` by `distance`. Returns `None` if
+    /// the table should be scanned instead.
     pub fn start(
         plan: &'p TableScan,
         index: &IndexDef,
@@ -171,7 +172,8 @@ impl<'p> NearestScan<'p> {
         self.nearest.get(self.wanted - 1).map_or(f64::NAN, |(distance, _)| *distance)
     }
 
-    /// Examines the next candidates or, at the end of the search, passes a batch of rows to `found`.
+    /// Examines the next candidates or, at the end of the search, passes a batch of rows to
+    /// `found`.
     pub fn step(
         &mut self,
         found: &mut dyn ScanSink<'_>,
@@ -212,7 +214,8 @@ impl<'p> NearestScan<'p> {
         self.advance()
     }
 
-    /// Returns the encoded request for the next candidates, or `None` if the index cannot supply them.
+    /// Returns the encoded request for the next candidates, or `None` if the index cannot supply
+    /// them.
     fn next_search(&self) -> Option<Vec<u8>> {
         if let Datum::Bytea(vector) = &self.origin {
             let is_small = basalt_runtime::buggify!("vector search: a page is small");

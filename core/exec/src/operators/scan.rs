@@ -225,8 +225,8 @@ impl<'p> TableScanExec<'p> {
                     step = self.read_batch(&context, consume);
                 }
             };
-            // A cold read may wait for the disk, and the evaluation of a distance may yield, neither of
-            // which `lend_rows` allows.
+            // A cold read may wait for the disk, and the evaluation of a distance may yield,
+            // neither of which `lend_rows` allows.
             if may_wait {
                 read(None)
             } else {
@@ -843,9 +843,9 @@ fn rejects_all_rows(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     matches!(results.find(|holds| !matches!(holds, Ok(true))), Some(Ok(_)))
 }
 
-/// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their values
-/// let the index exclude no row. Also returns the conditions that hold for all rows of that scan.
-/// Returns `None` if no row can match.
+/// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their
+/// values let the index exclude no row. Also returns the conditions that hold for all rows of that
+/// scan. Returns `None` if no row can match.
 fn search<'e>(
     table: &TableDef,
     index: &IndexDef,

@@ -291,7 +291,8 @@ impl SortedSetOp {
         }
     }
 
-    /// Moves `counts`, the number of right input rows per key, into the sort, and makes room for more.
+    /// Moves `counts`, the number of right input rows per key, into the sort, and makes room for
+    /// more.
     fn drain_counts(
         &mut self,
         counts: &mut BTreeMap<Vec<u8>, u64>,

@@ -79,8 +79,8 @@ struct Step<'p> {
 }
 
 impl<'p> BatchInput<'p> {
-    /// Opens a plan subtree for vectorized execution. Returns `None` if none of its sources produces
-    /// batches by itself.
+    /// Opens a plan subtree for vectorized execution. Returns `None` if none of its sources
+    /// produces batches by itself.
     pub fn open(plan: &'p Physical) -> Option<BatchInput<'p>> {
         has_batch_source(plan).then(|| BatchInput::open_any(plan))?
     }

@@ -212,8 +212,8 @@ pub struct DeferredTrigger {
     pub event: TriggerEvent,
     pub row_type: CompositeType,
     pub change: RowChange,
-    /// The statement that wrote the row, if this is the recheck of a deferrable constraint that the row
-    /// violated. `trigger` then has only the name, OID and deferral of the constraint's index.
+    /// The statement that wrote the row, if this is the recheck of a deferrable constraint that the
+    /// row violated. `trigger` then has only the name, OID and deferral of the constraint's index.
     pub recheck: Option<Arc<Prepared>>,
 }
 
@@ -268,8 +268,8 @@ pub struct PendingWrites {
 
 impl PendingWrites {
     /// Returns the internal statement of `procedural` that writes `changes`, which are pending ones
-    /// or halves of postponed ones. See [`Step::Write`]. `has_other_writers` is set if user code may
-    /// have changed the old rows since they were read.
+    /// or halves of postponed ones. See [`Step::Write`]. `has_other_writers` is set if user code
+    /// may have changed the old rows since they were read.
     pub fn statement(
         &self,
         procedural: &Prepared,

@@ -81,8 +81,8 @@ impl PartRows {
         }
     }
 
-    /// Runs the internal `statement`, which sees the procedural statement's writes so far, and returns
-    /// its rows. They can be read once.
+    /// Runs the internal `statement`, which sees the procedural statement's writes so far, and
+    /// returns its rows. They can be read once.
     pub fn of_step(statement: Arc<Prepared>, context: &ExecContext<'_>) -> SqlResult<PartRows> {
         let mut sink = PartSink::new(context.memory, Some(context.memory.buffer_bytes()));
         context.sql_runner()?.run(&statement, &[], &mut sink)?;

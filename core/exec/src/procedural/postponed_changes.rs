@@ -1,9 +1,9 @@
 //! The changes of a large command in which rows take each other's unique keys.
 //!
 //! A command enforces its keys after its last row, so `UPDATE t SET id = id - 1` succeeds in any
-//! order. A large one writes batches, and a batch can need a key that only a later one gives up. That
-//! batch and all later ones are then *postponed* in temporary files. They are written together, with
-//! each update split in two:
+//! order. A large one writes batches, and a batch can need a key that only a later one gives up.
+//! That batch and all later ones are then *postponed* in temporary files. They are written
+//! together, with each update split in two:
 //!
 //! ```text
 //!   changes   3 → 2, 1 → 0, 2 → 1

@@ -147,7 +147,8 @@ impl Runner<'_, '_> {
         result.borrow_mut().as_mut().expect("the part has started").batch_at(at, context)
     }
 
-    /// Returns whether the part at `index` is the source of the main plan, which reads it only once.
+    /// Returns whether the part at `index` is the source of the main plan, which reads it only
+    /// once.
     fn is_main_source(&self, index: usize) -> bool {
         let source = self.statement.prepared.plan.source();
         let last = std::iter::successors(source, |plan| plan.streamed_input()).last();
@@ -212,7 +213,8 @@ impl CatalogFunctions for Runner<'_, '_> {
     }
 }
 
-/// Replaces the scans of the CTEs `inputs` in `plan` with their rows, which are charged to `memory`.
+/// Replaces the scans of the CTEs `inputs` in `plan` with their rows, which are charged to
+/// `memory`.
 fn embed_ctes(
     plan: &mut Physical,
     inputs: &[usize],

@@ -1,8 +1,8 @@
 //! A [lazy](basalt_plan::procedural::LazyPlan) query between two fetches.
 //!
 //! Operators keep their state between batches, and no internal statement is running at that point.
-//! A suspended query is therefore only data. It holds no fiber, and each fetch continues it on the SQL
-//! runner of the statement that fetches, with that statement's role, settings and timeout.
+//! A suspended query is therefore only data. It holds no fiber, and each fetch continues it on the
+//! SQL runner of the statement that fetches, with that statement's role, settings and timeout.
 
 use std::fmt;
 use std::sync::Arc;
@@ -62,7 +62,8 @@ impl SuspendedQuery {
         self.0.borrow_owner()
     }
 
-    /// Returns the key of the row that the query has locked last, for each of its references to `table`.
+    /// Returns the key of the row that the query has locked last, for each of its references to
+    /// `table`.
     pub fn locked_keys(&self, table: TableId) -> Vec<Row> {
         self.0.with_dependent(|_, progress| {
             let keys = progress.state.locked_keys.borrow();
@@ -70,8 +71,9 @@ impl SuspendedQuery {
         })
     }
 
-    /// Sends at least `wanted` further rows to `sink`, or fewer if the query ends, and returns their
-    /// number. `statement` must have the plan and the memory account with which it was opened.
+    /// Sends at least `wanted` further rows to `sink`, or fewer if the query ends, and returns
+    /// their number. `statement` must have the plan and the memory account with which it was
+    /// opened.
     ///
     /// # Errors
     /// Any error of the query or its user code. The query cannot continue afterward.

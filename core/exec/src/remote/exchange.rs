@@ -149,8 +149,8 @@ impl LocalSender<'_> {
     }
 }
 
-/// Appends to `found` the motions that the coordinator sends to `fragment` and to the fragments that
-/// feed it, in the order in which [`build_stage`] needs their rows.
+/// Appends to `found` the motions that the coordinator sends to `fragment` and to the fragments
+/// that feed it, in the order in which [`build_stage`] needs their rows.
 fn collect_local_motions<'p>(fragment: FragmentRef<'p>, found: &mut Vec<&'p Motion>) {
     for motion in fragment.inputs() {
         match motion.sender {
@@ -254,8 +254,8 @@ impl<'a> SessionBinder<'a> {
         SessionBinder { eval, bindings, uses_settings: false }
     }
 
-    /// Replaces `expr`, which is closed, by a new parameter. An error is raised only if the fragment
-    /// evaluates the parameter.
+    /// Replaces `expr`, which is closed, by a new parameter. An error is raised only if the
+    /// fragment evaluates the parameter.
     fn hoist(&mut self, expr: &mut Expr) {
         let param = self.bindings.params.len();
         let value = expr.eval(&NoRow, self.eval).unwrap_or_else(|error| {

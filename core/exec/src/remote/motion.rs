@@ -1,9 +1,10 @@
-//! The executor's interface to the motions of a distributed statement, and the format of their rows.
+//! The executor's interface to the motions of a distributed statement, and the format of their
+//! rows.
 //!
 //! A [`Stage`] is the execution of one fragment on all replica sets. Stages run one after another,
 //! each to its end. A [`MotionSender`] puts a stage's rows into one [`Spool`] per receiver, from
-//! which the next stage or the coordinator pulls them block by block. A sender therefore never waits
-//! for a receiver, and motions cannot deadlock.
+//! which the next stage or the coordinator pulls them block by block. A sender therefore never
+//! waits for a receiver, and motions cannot deadlock.
 //!
 //! ```text
 //! block   rows, up to its end

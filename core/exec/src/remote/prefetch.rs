@@ -55,8 +55,8 @@ pub fn announce<T>(
     }
 }
 
-/// Announces the reads that `probe` makes of the rows that global indexes point to, if the reader is
-/// remote. This waits for the index entries, so they should have been announced together first.
+/// Announces the reads that `probe` makes of the rows that global indexes point to, if the reader
+/// is remote. This waits for the index entries, so they should have been announced together first.
 pub fn announce_indexed_rows(context: &ExecContext<'_>, probe: impl FnOnce(&ExecContext<'_>)) {
     if context.reader.is_remote() {
         let announcer = Announcer { reader: context.reader, reads_entries: Cell::new(true) };
@@ -161,8 +161,8 @@ pub fn announce_nextval<'e>(
     announce_calls(exprs, rows, &context.eval)
 }
 
-/// Announces the `nextval` calls that `plan` is certain to make if it is an `INSERT … VALUES`. Returns
-/// whether there are any.
+/// Announces the `nextval` calls that `plan` is certain to make if it is an `INSERT … VALUES`.
+/// Returns whether there are any.
 pub fn announce_inserted_nextval(plan: &Plan, eval: &EvalContext<'_>) -> bool {
     let Plan::Insert(insert) = plan else { return false };
     let (exprs, input) = match &insert.source {
@@ -246,8 +246,8 @@ impl Lookahead {
 /// A reader that announces each read to a remote reader, and finds nothing.
 struct Announcer<'a> {
     reader: &'a dyn Reader,
-    /// Whether entries of global indexes are read instead of announced. A failed read clears it, and
-    /// is reported when the statement repeats it.
+    /// Whether entries of global indexes are read instead of announced. A failed read clears it,
+    /// and is reported when the statement repeats it.
     reads_entries: Cell<bool>,
 }
 

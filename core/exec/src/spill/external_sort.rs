@@ -18,8 +18,8 @@
 //!   level 1 1 1 0 0 0 0 ─► 1 1 1 1 ─► 2          and then 0, 0, …
 //! ```
 //!
-//! Hash aggregation, DISTINCT, set operations and hash joins also use this sorter to spill. Any method
-//! that takes an [`ExecContext`] may suspend the statement's fiber.
+//! Hash aggregation, DISTINCT, set operations and hash joins also use this sorter to spill. Any
+//! method that takes an [`ExecContext`] may suspend the statement's fiber.
 
 use std::cmp::Ordering;
 use std::rc::Rc;

@@ -130,8 +130,8 @@ impl KeySet {
     }
 }
 
-/// Returns the block for `hash` in a run of `blocks` blocks. It grows with the hash, and depends only
-/// on the bits that [`probes`] does not use.
+/// Returns the block for `hash` in a run of `blocks` blocks. It grows with the hash, and depends
+/// only on the bits that [`probes`] does not use.
 fn block_of(hash: u128, blocks: usize) -> usize {
     let used_bits = PROBES * PROBE_BITS;
     (((hash >> used_bits) * blocks as u128) >> (u128::BITS - used_bits)) as usize

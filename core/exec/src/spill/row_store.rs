@@ -41,8 +41,8 @@ struct SpilledRows {
 }
 
 impl RowStore {
-    /// Creates a store for the rows of a CTE or part of the procedural statement `prepared`. If that
-    /// may have many rows to write, the store leaves most of the memory to its batches.
+    /// Creates a store for the rows of a CTE or part of the procedural statement `prepared`. If
+    /// that may have many rows to write, the store leaves most of the memory to its batches.
     pub fn for_statement(prepared: &Prepared) -> RowStore {
         let is_buffer = prepared.is_oversized() || prepared.has_modifying_cte();
         RowStore { is_buffer, ..RowStore::default() }
@@ -101,14 +101,16 @@ impl RowStore {
         Ok(())
     }
 
-    /// Sends all later rows to a temporary file if the rows so far take more than `bytes_max` bytes.
+    /// Sends all later rows to a temporary file if the rows so far take more than `bytes_max`
+    /// bytes.
     fn spill_above(&mut self, bytes_max: usize, memory: &Memory) {
         if self.spilled.is_none() && self.bytes > bytes_max {
             self.spilled = memory.spool().map(|spool| SpilledRows::new(spool, self.first.len()));
         }
     }
 
-    /// Returns the row at the position `at`, which must exist. The caller must wait for the disk itself.
+    /// Returns the row at the position `at`, which must exist. The caller must wait for the disk
+    /// itself.
     pub fn poll_row(&mut self, at: usize) -> Poll<SqlResult<&Row>> {
         match &mut self.spilled {
             Some(spilled) if at >= self.first.len() => {

@@ -22,7 +22,8 @@ use crate::memory::Memory;
 /// The limits on the target size of a block, in bytes.
 const BLOCK_BYTES_MIN: usize = 32;
 pub const BLOCK_BYTES_MAX: usize = 256 << 10;
-/// The ratios of a statement's spill threshold to the memory of its spools and to their first block.
+/// The ratios of a statement's spill threshold to the memory of its spools and to their first
+/// block.
 const MEMORY_DIVISOR: usize = 8;
 const BLOCK_DIVISOR: usize = 64;
 

@@ -223,8 +223,8 @@ impl Connective {
     }
 }
 
-/// Evaluates the AND (`decisive` is false) or OR (`decisive` is true) of `operands`. An operand that
-/// can fail is evaluated only for the rows that the earlier ones have left undecided.
+/// Evaluates the AND (`decisive` is false) or OR (`decisive` is true) of `operands`. An operand
+/// that can fail is evaluated only for the rows that the earlier ones have left undecided.
 fn eval_and_or(
     operands: &[Expr],
     decisive: bool,

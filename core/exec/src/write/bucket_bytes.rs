@@ -3,10 +3,11 @@
 //! ```text
 //!   blocks   [bucket 1│bucket 2│bucket 1  │bucket 3] [bucket 2  │bucket 1      │…
 //! ```
-//! A statement produces its rows in any order of buckets, but all later steps visit them one bucket at
-//! a time. Each bucket therefore appends to an *extent* of its own, and those steps read adjacent
-//! bytes. The extents grow with their bucket, and are cut from shared blocks. A [`Span`] has no
-//! reference count, because an atomic update would wait for the cache misses of the preceding copy.
+//! A statement produces its rows in any order of buckets, but all later steps visit them one bucket
+//! at a time. Each bucket therefore appends to an *extent* of its own, and those steps read
+//! adjacent bytes. The extents grow with their bucket, and are cut from shared blocks. A [`Span`]
+//! has no reference count, because an atomic update would wait for the cache misses of the
+//! preceding copy.
 
 use bytes::{Bytes, BytesMut};
 

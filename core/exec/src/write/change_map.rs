@@ -9,8 +9,8 @@
 //! | 2 | yes | the former row 1 | |
 //! | 3 | | the former row 2 | yes |
 //!
-//! Each bucket has a list of small sorted leaves. Scans and most loads produce ascending keys within
-//! a bucket, and such a key costs one comparison. The leaves refer to the
+//! Each bucket has a list of small sorted leaves. Scans and most loads produce ascending keys
+//! within a bucket, and such a key costs one comparison. The leaves refer to the
 //! [bytes](super::bucket_bytes) of the keys and values.
 
 use std::collections::VecDeque;
@@ -116,8 +116,8 @@ impl ChangeMap {
         Some(leaves.leaf(leaf)[position.ok()?].resolve(|span| bytes.get(span)))
     }
 
-    /// Returns the change of a key, which has no effect yet if the key was unchanged. A new key gets
-    /// room for a value of `value_bytes` next to it.
+    /// Returns the change of a key, which has no effect yet if the key was unchanged. A new key
+    /// gets room for a value of `value_bytes` next to it.
     #[inline]
     pub fn entry(&mut self, bucket: BucketId, key: &[u8], value_bytes: usize) -> ChangeEntry<'_> {
         let ((leaves, bytes), source) = (self.buckets.get_or_insert(bucket), &mut self.source);

@@ -90,7 +90,8 @@ impl KeyReuse {
         Some(KeyReuse::between(entry, other, number, is_removal))
     }
 
-    /// Returns the conflict of the change `number` with the `other` one, which has last written `entry`.
+    /// Returns the conflict of the change `number` with the `other` one, which has last written
+    /// `entry`.
     #[cold]
     fn between(entry: &mut ChangeEntry<'_>, other: u32, number: u32, is_removal: bool) -> KeyReuse {
         let key = Bytes::copy_from_slice(entry.get().key);

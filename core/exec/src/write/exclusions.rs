@@ -25,7 +25,8 @@ use crate::procedural::DeferredTrigger;
 /// The size in bytes of the rows that are locked and searched for together.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// Enforces the constraints of `table` for its `changes` at the positions `unchecked`. They are written.
+/// Enforces the constraints of `table` for its `changes` at the positions `unchecked`. They are
+/// written.
 pub fn enforce(
     table: &ChangedTable,
     changes: &ChangeList,

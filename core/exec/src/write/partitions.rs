@@ -1,8 +1,8 @@
 //! The routing stage of the write pipeline (PostgreSQL manual, "Table Partitioning").
 //!
-//! The writer of a partitioned table fires its statement triggers, and hands each row to a writer for
-//! its leaf. An update that takes a row out of its leaf's bound becomes a delete there and an insert in
-//! another leaf, with the row triggers of both.
+//! The writer of a partitioned table fires its statement triggers, and hands each row to a writer
+//! for its leaf. An update that takes a row out of its leaf's bound becomes a delete there and an
+//! insert in another leaf, with the row triggers of both.
 
 use std::sync::Arc;
 
@@ -200,8 +200,8 @@ impl<'p> TableWriter<'p> {
         Ok(Some(LeafRow { leaf: old.leaf, row }))
     }
 
-    /// Deletes `old` from its leaf, and inserts its `new` version into another. Returns the inserted
-    /// row unless a trigger has suppressed it.
+    /// Deletes `old` from its leaf, and inserts its `new` version into another. Returns the
+    /// inserted row unless a trigger has suppressed it.
     fn move_row(
         &mut self,
         routing: &'p Routing,
@@ -274,8 +274,8 @@ impl<'p> TableWriter<'p> {
         Ok(insertion)
     }
 
-    /// Like [`TableWriter::change`], for rows in the columns of `table`, which is this writer's table
-    /// or one of its leaves.
+    /// Like [`TableWriter::change`], for rows in the columns of `table`, which is this writer's
+    /// table or one of its leaves.
     pub(super) fn change_in(
         &mut self,
         table: &TableDef,

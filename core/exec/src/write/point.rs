@@ -1,10 +1,10 @@
-//! Point statements: an `INSERT` of one row, a `SELECT`, `UPDATE` or `DELETE` by primary key, or the
-//! write of one row that a trigger has seen.
+//! Point statements: an `INSERT` of one row, a `SELECT`, `UPDATE` or `DELETE` by primary key, or
+//! the write of one row that a trigger has seen.
 //!
 //! Such a statement needs no operators and no write set, unless it removes a secondary unique key
 //! or a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey)
-//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that no constraint other
-//! than `NOT NULL` restricts copies the unchanged columns in their stored encoding.
+//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that no constraint
+//! other than `NOT NULL` restricts copies the unchanged columns in their stored encoding.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
@@ -157,7 +157,8 @@ impl std::fmt::Debug for PointScratch {
 }
 
 impl<'p> PointStatement<'p> {
-    /// Returns `prepared` as a point statement, or `None` if it needs any other stage of the pipeline.
+    /// Returns `prepared` as a point statement, or `None` if it needs any other stage of the
+    /// pipeline.
     #[inline(always)]
     pub fn of(prepared: &'p Prepared) -> Option<PointStatement<'p>> {
         let (rules, command, returning) = match &prepared.plan {

@@ -1,8 +1,9 @@
 //! Derives changes from encoded source rows: those of a table scan, and the [packed
 //! rows](super::packed_rows) of `COPY`.
 //!
-//! Columns that are merely copied are not decoded unless they belong to a key. This only skips work:
-//! a row with anything else to check, or with a violation, is decoded and passes through all stages.
+//! Columns that are merely copied are not decoded unless they belong to a key. This only skips
+//! work: a row with anything else to check, or with a violation, is decoded and passes through all
+//! stages.
 
 use std::sync::Arc;
 
@@ -109,8 +110,8 @@ impl<'p> RowBuilder<'p> {
         }
     }
 
-    /// Returns a builder that inserts the packed rows in the parameters of `prepared`. Panics unless
-    /// its `plan` inserts a single row.
+    /// Returns a builder that inserts the packed rows in the parameters of `prepared`. Panics
+    /// unless its `plan` inserts a single row.
     pub fn for_packed_rows(
         plan: &Insert,
         rules: RowRules<'p>,
@@ -121,8 +122,8 @@ impl<'p> RowBuilder<'p> {
         let columns = row.into_iter().zip(&plan.table.columns);
         let exprs = columns.map(|(expr, column)| over_packed_row(expr, column.typmod));
         let new = DerivedRow::new(exprs.enumerate().collect(), &source, rules.layout);
-        // With consecutive hidden keys, the rows of a bucket are adjacent in its tree, and their keys
-        // share a long prefix.
+        // With consecutive hidden keys, the rows of a bucket are adjacent in its tree, and their
+        // keys share a long prefix.
         let new = DerivedRow { counter: rules.hidden_key(), ..new };
         RowBuilder { new, ..RowBuilder::new(TriggerEvent::Insert, source, rules, prepared) }
     }
@@ -240,8 +241,8 @@ impl DerivedRow {
         Ok(&mut self.values)
     }
 
-    /// Replaces the contents of `encoded` with the computed row, without decoding its copied columns.
-    /// Returns false instead if a value violates a `NOT NULL` constraint.
+    /// Replaces the contents of `encoded` with the computed row, without decoding its copied
+    /// columns. Returns false instead if a value violates a `NOT NULL` constraint.
     pub fn encode(
         &mut self,
         source: RowRef<'_>,
@@ -278,8 +279,8 @@ fn key_columns(table: &TableDef, prepared: &Prepared) -> Vec<usize> {
     (0..table.columns.len()).filter(|at| columns.contains(&(*at as ColumnIndex))).collect()
 }
 
-/// Converts the value `expr` of a column with the modifier `typmod` from an expression over parameters
-/// to one over a packed row. The parser of the row has already applied the modifier.
+/// Converts the value `expr` of a column with the modifier `typmod` from an expression over
+/// parameters to one over a packed row. The parser of the row has already applied the modifier.
 fn over_packed_row(expr: Expr, typmod: i32) -> Expr {
     let is_applied =
         |input: &Expr, to| matches!(input, Expr::Param { ty, .. } if (*ty, typmod) == to);

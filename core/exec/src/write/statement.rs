@@ -513,8 +513,8 @@ impl<'p> Command<'p> {
     }
 }
 
-/// Returns the action of the first `WHEN` clause that applies to `row`, a source row joined with its
-/// target row.
+/// Returns the action of the first `WHEN` clause that applies to `row`, a source row joined with
+/// its target row.
 fn choose_action<'p>(
     plan: &'p Merge,
     row: &Row,

@@ -84,8 +84,8 @@ impl TableRewrite {
         &self.into
     }
 
-    /// Returns whether a new value or a constraint calls a user-defined function that is not inlined,
-    /// or a function with side effects such as `nextval`.
+    /// Returns whether a new value or a constraint calls a user-defined function that is not
+    /// inlined, or a function with side effects such as `nextval`.
     pub fn calls_user_code(&self) -> bool {
         self.columns
             .iter()

@@ -346,7 +346,8 @@ impl<'p> TableWriter<'p> {
         writes.events.triggers.groups[group].fire_before(&self.assigned, old, new, context)
     }
 
-    /// Computes the generated columns of a new `row`, and checks it with the policies for `version`.
+    /// Computes the generated columns of a new `row`, and checks it with the policies for
+    /// `version`.
     pub(super) fn complete(
         &self,
         row: &mut Row,
@@ -414,8 +415,8 @@ impl<'p> TableWriter<'p> {
         self.end_batch(writes, context).map(drop)
     }
 
-    /// Moves the foreign key work of a procedural statement to a temporary file if it takes too much
-    /// memory. Must be called between two rows.
+    /// Moves the foreign key work of a procedural statement to a temporary file if it takes too
+    /// much memory. Must be called between two rows.
     #[inline]
     pub(super) fn limit_key_queue(
         &self,

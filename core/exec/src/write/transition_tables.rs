@@ -1,8 +1,8 @@
 //! Transition tables, in which an `AFTER` trigger reads all changes of its statement.
 //!
 //! The statements of the trigger get a table as a parameter. That is normally an array of its rows,
-//! so that they can run on any instance. For a table that is too large, it is an array of handles of
-//! *pages* instead. A statement then calls a function for the rows of each page, which makes it
+//! so that they can run on any instance. For a table that is too large, it is an array of handles
+//! of *pages* instead. A statement then calls a function for the rows of each page, which makes it
 //! [procedural](basalt_plan::procedural) and keeps it on the instance that has the changes.
 
 use std::rc::{Rc, Weak};

@@ -103,8 +103,8 @@ pub(super) struct Group {
     /// The number of `changes` from which a referential action comes, in PostgreSQL, after a row
     /// trigger has read the transition tables. `None` if no such trigger has been queued.
     transition_limit: Option<usize>,
-    /// Whether a statement names the table, and not only one that it is a partition of. Only then do
-    /// its statement triggers fire.
+    /// Whether a statement names the table, and not only one that it is a partition of. Only then
+    /// do its statement triggers fire.
     is_named: bool,
     /// Whether a trigger has read the transition tables. Later changes then begin another group.
     is_closed: bool,
@@ -140,8 +140,8 @@ impl QueuedTrigger {
 }
 
 impl TriggerQueue {
-    /// Returns the group for `event` on `table`, and fires its `BEFORE` statement triggers unless they
-    /// have fired. `assigned` are the columns that an update assigns.
+    /// Returns the group for `event` on `table`, and fires its `BEFORE` statement triggers unless
+    /// they have fired. `assigned` are the columns that an update assigns.
     pub fn begin_group(
         &mut self,
         table: &Arc<ChangedTable>,
@@ -207,8 +207,8 @@ impl TriggerQueue {
         })
     }
 
-    /// Queues the statement triggers of `group` for the finished `command`. They fire once, after the
-    /// group's last change.
+    /// Queues the statement triggers of `group` for the finished `command`. They fire once, after
+    /// the group's last change.
     pub fn end_group(
         &mut self,
         group: usize,

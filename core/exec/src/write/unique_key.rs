@@ -6,8 +6,8 @@
 //! | [global index](crate::global_index) | that of the indexed values | a row of the index table |
 //! | local index | the row's if the indexed values determine it, or else 0 | the row's location |
 //!
-//! The entries of a nonunique global index are written in the same way. They end in the primary key,
-//! so they cannot conflict and are not looked up.
+//! The entries of a nonunique global index are written in the same way. They end in the primary
+//! key, so they cannot conflict and are not looked up.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::Arbiter;
@@ -100,8 +100,8 @@ impl<'p> UniqueKey<'p> {
         }
     }
 
-    /// Returns the index table if the key is an invalid unique global index, in which a row may have
-    /// no entry, or share its key with the row that has.
+    /// Returns the index table if the key is an invalid unique global index, in which a row may
+    /// have no entry, or share its key with the row that has.
     pub fn incomplete_entries(&self) -> Option<&'p TableDef> {
         match self.kind {
             KeyKind::Global(index, global) if index.is_invalid && index.unique => {
@@ -190,7 +190,8 @@ impl<'p> UniqueKey<'p> {
             return UniqueKey::expect_entry(table, entry.0, &entry.1, context);
         }
         let stored = match self.kind {
-            // Unlike a test of presence, this read conflicts with every concurrent write of the key.
+            // Unlike a test of presence, this read conflicts with every concurrent write of the
+            // key.
             KeyKind::Primary => {
                 context.reader.get(self.rules.table, entry.0, &entry.1)?.map(|_| entry)
             }

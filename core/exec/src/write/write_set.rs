@@ -1,10 +1,10 @@
 //! The write set of one statement: its buffered row changes and the enforcement of unique keys.
 //!
 //! A [`WriteSet`] overlays the snapshot with one [`ChangeMap`] for the rows of a table, and one for
-//! each unique or global index. Two new rows with the same key fail at once. The snapshot is normally
-//! searched for the new keys after the last row, in key order, which visits each bucket once and needs
-//! few round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id = id + 1`
-//! succeeds, as the SQL standard requires.
+//! each unique or global index. Two new rows with the same key fail at once. The snapshot is
+//! normally searched for the new keys after the last row, in key order, which visits each bucket
+//! once and needs few round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id
+//! = id + 1` succeeds, as the SQL standard requires.
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -38,8 +38,8 @@ pub struct Change<'r> {
     /// The encoding of the new row, if it is known. `old` and `new` then need only the columns of
     /// unique keys, global indexes and foreign keys.
     pub encoded: Option<&'r [u8]>,
-    /// The new version, in this table's columns, of a row that is deleted because an update has moved
-    /// it to another partition.
+    /// The new version, in this table's columns, of a row that is deleted because an update has
+    /// moved it to another partition.
     pub moved: Option<&'r [Datum]>,
 }
 
@@ -179,8 +179,8 @@ impl<'p> WriteSets<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reports the rows that a failed statement would have written. PostgreSQL waits for their locks
-    /// before it checks their keys, and the statement may succeed on their next versions.
+    /// Reports the rows that a failed statement would have written. PostgreSQL waits for their
+    /// locks before it checks their keys, and the statement may succeed on their next versions.
     pub fn lock_before_error(&self, reader: &dyn Reader) {
         for set in self.tables.iter().rev() {
             let changes_keys = set.indexes.iter().any(|index| index.count() > 0);

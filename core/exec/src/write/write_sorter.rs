@@ -5,9 +5,9 @@
 //!            bucket 2: [write …
 //!   drain ◄── the current bucket's sorted runs, merged
 //! ```
-//! Distributing the writes by bucket does most of the sorting, and leaves each bucket's keys and rows
-//! adjacent in memory for all later steps. A run is sorted as integers that hold the start of each
-//! key, like the abbreviated keys of PostgreSQL's `tuplesort`.
+//! Distributing the writes by bucket does most of the sorting, and leaves each bucket's keys and
+//! rows adjacent in memory for all later steps. A run is sorted as integers that hold the start of
+//! each key, like the abbreviated keys of PostgreSQL's `tuplesort`.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -20,13 +20,14 @@ use basalt_types::write_block::{BlockBuilder, BlockWrite, WriteBlock};
 /// The sizes in bytes of the first and of the largest block of a bucket.
 const BLOCK_BYTES_MIN: usize = 512;
 const BLOCK_BYTES_MAX: usize = 8 << 10;
-/// The number of writes, and their size in bytes, at which a sorted run ends. They bound the time of
-/// one step.
+/// The number of writes, and their size in bytes, at which a sorted run ends. They bound the time
+/// of one step.
 const RUN_WRITES: usize = 8_192;
 const RUN_BYTES: usize = 1 << 20;
 /// The number of key bytes in the integer by which a write is sorted. The rest is its position.
 const ABBREVIATED_BYTES: usize = 12;
-/// The number of writes of a run that are loaded into the CPU cache together, and the bytes of each.
+/// The number of writes of a run that are loaded into the CPU cache together, and the bytes of
+/// each.
 const PREFETCHED_WRITES: usize = 32;
 const PREFETCHED_BYTES: usize = 128;
 
@@ -54,8 +55,9 @@ struct BucketBlocks {
 #[derive(Debug)]
 struct SortedRun {
     blocks: Vec<WriteBlock>,
-    /// An entry for each write, in ascending order of their keys. It has the [abbreviated](abbreviate)
-    /// key, and in its lowest bits the index of the block and the byte offset there.
+    /// An entry for each write, in ascending order of their keys. It has the
+    /// [abbreviated](abbreviate) key, and in its lowest bits the index of the block and the byte
+    /// offset there.
     order: Vec<u128>,
     /// The position in `order` of the next write, which exists.
     next: usize,

@@ -16,7 +16,8 @@ const REGCLASS: SqlType = SqlType::Regclass;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    // The conversions to arrays of OID alias types apply the element type's function to each element.
+    // The conversions to arrays of OID alias types apply the element type's function to each
+    // element.
     Function::catalog(15701, "_regclassin", &[SqlType::TextArray], SqlType::RegclassArray),
     Function::catalog(15702, "_regclassout", &[SqlType::OidArray], SqlType::RegclassArray),
     Function::catalog(15703, "_regtypein", &[SqlType::TextArray], SqlType::RegtypeArray),

@@ -28,8 +28,8 @@ pub(super) static ROWS: &[Function] = &[
     row(15_410, "basalt_row_version", &[], Xid, |_, c| row_version(c)).volatile().since(4),
 ];
 
-/// Returns the comparison `left op right`. If it compares `ctid` with a bound in the last block, that
-/// bound follows all rows as in PostgreSQL, although long identifiers sort after that block.
+/// Returns the comparison `left op right`. If it compares `ctid` with a bound in the last block,
+/// that bound follows all rows as in PostgreSQL, although long identifiers sort after that block.
 pub(crate) fn compare_with_ctid(op: CompareOp, left: Expr, right: Expr) -> Expr {
     let compare =
         |op, left, right| Expr::Compare { op, left: Box::new(left), right: Box::new(right) };

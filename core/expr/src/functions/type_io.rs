@@ -1,7 +1,7 @@
 //! The input, output and send functions of the built-in types, such as `uuid_send`.
 //!
-//! They use `text` where PostgreSQL has the pseudo-type `cstring`. The polymorphic ones are bound as
-//! calls of functions that also take the OID of the value's type.
+//! They use `text` where PostgreSQL has the pseudo-type `cstring`. The polymorphic ones are bound
+//! as calls of functions that also take the OID of the value's type.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::extension::ExtensionSet;
@@ -190,8 +190,8 @@ pub(super) static ROWS: &[Function] = &[
     send!(2421, "oidvectorsend", OidVector),
 ];
 
-/// Returns the function that implements the polymorphic output or send function `name` for a value of
-/// `ty`, or `None` if `name` is no such function or does not accept that type.
+/// Returns the function that implements the polymorphic output or send function `name` for a value
+/// of `ty`, or `None` if `name` is no such function or does not accept that type.
 pub(crate) fn polymorphic(name: &str, ty: SqlType) -> Option<&'static str> {
     if let Some(own) = ["basalt_output", "basalt_send"].into_iter().find(|own| *own == name) {
         return Some(own);
@@ -211,8 +211,8 @@ pub(crate) fn polymorphic(name: &str, ty: SqlType) -> Option<&'static str> {
     }
 }
 
-/// Returns the type of an `installed` extension whose input, output or send function is `name`, with
-/// the function that implements it. That is `None` for the input function, which is a cast.
+/// Returns the type of an `installed` extension whose input, output or send function is `name`,
+/// with the function that implements it. That is `None` for the input function, which is a cast.
 pub(crate) fn of_extension(
     name: &str,
     installed: ExtensionSet,

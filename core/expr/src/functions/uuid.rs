@@ -28,7 +28,8 @@ pub(super) static ROWS: &[Function] = &[
     }).since(4),
 ];
 
-/// Returns a version 7 UUID for the current time, shifted by the interval in `args` if there is one.
+/// Returns a version 7 UUID for the current time, shifted by the interval in `args` if there is
+/// one.
 fn version_7(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let mut micros = context.clock_time();
     if let [shift] = args {

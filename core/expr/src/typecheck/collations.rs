@@ -1,7 +1,7 @@
 //! Collation derivation (PostgreSQL manual, "Collation Support").
 //!
-//! Operators and functions are resolved without regard to collations. The collation of their operands
-//! is [derived](derive) beforehand, and [applied](apply) to the finished node:
+//! Operators and functions are resolved without regard to collations. The collation of their
+//! operands is [derived](derive) beforehand, and [applied](apply) to the finished node:
 //!
 //! 1. A `COLLATE` clause in any operand wins. Two different ones are an error.
 //! 2. Otherwise any collation wins over the default. Two different ones give an indeterminate
@@ -223,8 +223,8 @@ pub(super) fn derive<'e>(
     Err(SqlError::new(SqlState::CollationMismatch, message))
 }
 
-/// Makes the operation `expr` use the `collation` that was derived from its operands, and gives that
-/// to its result.
+/// Makes the operation `expr` use the `collation` that was derived from its operands, and gives
+/// that to its result.
 pub(super) fn apply(mut expr: Expr, collation: Option<Collation>) -> SqlResult<Expr> {
     let Some(collation) = collation else { return Ok(expr) };
     let relabel = |operand: &mut Expr| {

@@ -153,9 +153,9 @@ impl ExprBuilder {
         }
     }
 
-    /// Builds a call of `name`, which is `json_populate_record` or a related function. Its rows have
-    /// the type `ty`, and take the fields that `json` lacks from `base`. The result of a function
-    /// that returns a set is an array.
+    /// Builds a call of `name`, which is `json_populate_record` or a related function. Its rows
+    /// have the type `ty`, and take the fields that `json` lacks from `base`. The result of a
+    /// function that returns a set is an array.
     pub fn populate_record(
         &mut self,
         name: &str,

@@ -99,8 +99,8 @@ impl ExprBuilder {
         self.coerce(subscript, SqlType::Text, -1, CastContext::Assignment)
     }
 
-    /// Returns the argument for `hstore(row)`, which converts a NULL row like a row of NULLs. A value
-    /// of any other type is unchanged.
+    /// Returns the argument for `hstore(row)`, which converts a NULL row like a row of NULLs. A
+    /// value of any other type is unchanged.
     pub(super) fn with_null_fields(&mut self, row: Expr) -> SqlResult<Expr> {
         match row.ty() {
             SqlType::Composite(ty) if !ty.is_anonymous() => {

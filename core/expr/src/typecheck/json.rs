@@ -94,7 +94,8 @@ impl ExprBuilder {
         call(standard::OBJECT, args)
     }
 
-    /// Returns `value`, or NULL if it is a JSON null. In a `jsonb` object, `ABSENT ON NULL` omits both.
+    /// Returns `value`, or NULL if it is a JSON null. In a `jsonb` object, `ABSENT ON NULL` omits
+    /// both.
     pub fn without_json_null(&mut self, value: Expr) -> SqlResult<Expr> {
         if !matches!(value.ty(), SqlType::Json | SqlType::Jsonb) {
             return Ok(value);
@@ -113,9 +114,9 @@ impl ExprBuilder {
         call(standard::ARRAY, args)
     }
 
-    /// Builds the call that returns the text of a `JSON_VALUE` or `JSON_QUERY` whose result has the type
-    /// `ty`. `args` are those of `sql_json_query` without the template. `has_datetimes` says whether
-    /// the path may yield or compare dates or times.
+    /// Builds the call that returns the text of a `JSON_VALUE` or `JSON_QUERY` whose result has the
+    /// type `ty`. `args` are those of `sql_json_query` without the template. `has_datetimes` says
+    /// whether the path may yield or compare dates or times.
     pub fn json_query(
         &mut self,
         mut args: Vec<Expr>,

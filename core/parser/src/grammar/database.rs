@@ -1,5 +1,5 @@
-//! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's `SET`
-//! and `RESET` of a parameter.
+//! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's
+//! `SET` and `RESET` of a parameter.
 //!
 //! All databases have the same encoding, sort order and tablespace. An option that asks for those
 //! is accepted, and one that asks for others is refused.

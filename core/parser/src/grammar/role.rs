@@ -1,5 +1,5 @@
-//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `ALTER DATABASE … SET`, `REASSIGN OWNED` and
-//! `DROP OWNED`.
+//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `ALTER DATABASE … SET`, `REASSIGN OWNED`
+//! and `DROP OWNED`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::privilege::{GrantAction, RoleAttribute};
@@ -113,7 +113,8 @@ fn begins_setting(cursor: &Cursor<'_>) -> bool {
     cursor.peek_keywords(&["SET"]) || cursor.peek_keywords(&["RESET"])
 }
 
-/// Parses a `SET` or `RESET` clause. Returns the parameter and its value, or `None` for `RESET ALL`.
+/// Parses a `SET` or `RESET` clause. Returns the parameter and its value, or `None` for `RESET
+/// ALL`.
 fn setting(cursor: &mut Cursor<'_>) -> SqlResult<Option<(String, SetValue)>> {
     if cursor.consume_keywords(&["RESET", "ALL"]) {
         return Ok(None);

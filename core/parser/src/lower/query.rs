@@ -220,7 +220,8 @@ impl Lowering<'_> {
                 };
                 SelectItem::Fields { row, span: call.name.span.union(star.span()) }
             }
-            // The column of an SQL/JSON aggregate is not named after the aggregate that implements it.
+            // The column of an SQL/JSON aggregate is not named after the aggregate that implements
+            // it.
             I::UnnamedExpr(E::Function(call)) if call_sentinel(call) == Some(sentinels::JSON) => {
                 let name = crate::sql_json::function_name(self.json_text(&call.name).0);
                 let alias = name.ends_with("agg").then(|| Ident::printable(name));
@@ -361,7 +362,8 @@ impl Lowering<'_> {
         Ok(TableFactor { source, alias })
     }
 
-    /// Returns an alias for a subquery that has none. It is the one that PostgreSQL prints in views.
+    /// Returns an alias for a subquery that has none. It is the one that PostgreSQL prints in
+    /// views.
     fn unnamed_subquery(&mut self) -> TableAlias {
         let name = match self.unnamed_subqueries {
             0 => "unnamed_subquery".to_owned(),

@@ -1,7 +1,8 @@
 //! The syntax of Picodata that PostgreSQL rejects.
 //!
-//! A statement is first parsed as PostgreSQL's. Only if that fails are its tokens [translated](translate)
-//! and parsed again, so no valid statement changes its meaning or takes longer to parse.
+//! A statement is first parsed as PostgreSQL's. Only if that fails are its tokens
+//! [translated](translate) and parsed again, so no valid statement changes its meaning or takes
+//! longer to parse.
 //!
 //! | Picodata | translation |
 //! |---|---|

@@ -85,8 +85,8 @@ impl StatementOptions {
 }
 
 impl fmt::Display for StatementOptions {
-    /// Writes the clause for the statements of a block, after a space, or nothing if they need none.
-    /// They are part of a transaction, in which `read_preference` has no effect.
+    /// Writes the clause for the statements of a block, after a space, or nothing if they need
+    /// none. They are part of a transaction, in which `read_preference` has no effect.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.forward {
             Some(mode) => write!(f, " OPTION (FORWARD = {})", mode.name()),

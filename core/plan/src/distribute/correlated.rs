@@ -3,8 +3,8 @@
 //! A correlated subplan can run on the replica set of its outer row if everything that it reads is
 //! there: global tables, and rows whose distribution key equals the outer row's. If it looks rows
 //! up by another value of the outer row, that row is first sent to their owner. So are the rows of
-//! a global table if they have many matches. Otherwise the coordinator runs the subplan, and batches
-//! its lookups.
+//! a global table if they have many matches. Otherwise the coordinator runs the subplan, and
+//! batches its lookups.
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::schema::ColumnIndex;
@@ -177,9 +177,9 @@ impl Planner<'_> {
                 || basalt_runtime::buggify!("distribute: few lookups run at their owners"))
     }
 
-    /// Appends to `keys`, for each scan of a sharded table in `plan`, the expressions over the outer
-    /// row that `arguments` equate with its distribution key. Returns `None` if a scan has no such
-    /// key, or if `plan` cannot run on a replica set.
+    /// Appends to `keys`, for each scan of a sharded table in `plan`, the expressions over the
+    /// outer row that `arguments` equate with its distribution key. Returns `None` if a scan has no
+    /// such key, or if `plan` cannot run on a replica set.
     fn collect_lookup_keys(
         &self,
         plan: &mut Physical,

@@ -106,8 +106,8 @@ impl Planner<'_> {
         prepared.access.writes_at_owners = true;
     }
 
-    /// Returns the target table's distribution key over a source row, or `None` unless the owners of
-    /// the target rows can execute the statement.
+    /// Returns the target table's distribution key over a source row, or `None` unless the owners
+    /// of the target rows can execute the statement.
     fn remote_write_key(&self, prepared: &Prepared) -> Option<Vec<Expr>> {
         let modification = Modification::of(&prepared.plan)?;
         let (target, references) = (modification.table, prepared.foreign_keys.as_deref());

@@ -1,5 +1,5 @@
-//! The placement of operators that process groups of rows: aggregation, `DISTINCT`, window functions
-//! and `INTERSECT` or `EXCEPT`.
+//! The placement of operators that process groups of rows: aggregation, `DISTINCT`, window
+//! functions and `INTERSECT` or `EXCEPT`.
 //!
 //! Such an operator runs on the replica sets if each group is on one of them, because the grouping
 //! keys include the keys that the rows are partitioned by. Otherwise each replica set reduces its
@@ -68,7 +68,8 @@ impl Planner<'_> {
     ) -> Output {
         let distinct = |input| Physical::Distinct { input, columns: columns.to_vec(), rows: 0 };
         let mobility = Mobility::of_node(input);
-        // DISTINCT ON keeps the first row of each group in the sort order, and its result is sorted.
+        // DISTINCT ON keeps the first row of each group in the sort order, and its result is
+        // sorted.
         if let Physical::Sort { input: unsorted, keys, top: None } = input {
             let mut output = self.place(unsorted, &Demand::All);
             if output.is_sharded() && mobility == Mobility::Anywhere {
@@ -157,8 +158,8 @@ fn has_local_duplicates(node: &HashAggregate, input: &Output) -> bool {
     node.calls.iter().filter(|call| call.distinct).all(is_local)
 }
 
-/// Returns the argument that all `DISTINCT` aggregates of `node` share, if rows can be repartitioned
-/// by it.
+/// Returns the argument that all `DISTINCT` aggregates of `node` share, if rows can be
+/// repartitioned by it.
 fn common_distinct_argument(node: &HashAggregate) -> Option<Expr> {
     let mut calls = node.calls.iter().filter(|call| call.distinct).peekable();
     let argument = calls.peek()?.args.first().filter(|argument| is_hash_key(argument))?.clone();

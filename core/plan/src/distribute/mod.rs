@@ -2,9 +2,9 @@
 //! between instances.
 //!
 //! The rows of every plan node have a *locus*. They are on the coordinator, available on every
-//! replica set, or divided among the replica sets, possibly by known keys. An operator runs where its
-//! input is if that gives the right result. Otherwise a motion brings the rows that belong together
-//! to one place:
+//! replica set, or divided among the replica sets, possibly by known keys. An operator runs where
+//! its input is if that gives the right result. Otherwise a motion brings the rows that belong
+//! together to one place:
 //!
 //! ```text
 //!   Aggregate                        Finalize Aggregate                    on the coordinator
@@ -46,8 +46,8 @@ use crate::{Plan, Prepared, SubqueryKind};
 use planner::{Demand, Planner};
 
 impl Prepared {
-    /// Returns a copy of the statement with the motions that it needs in a cluster of this `layout`,
-    /// or `None` if the coordinator should execute it as it is.
+    /// Returns a copy of the statement with the motions that it needs in a cluster of this
+    /// `layout`, or `None` if the coordinator should execute it as it is.
     pub fn distributed(&self, layout: ClusterLayout<'_>) -> Option<Prepared> {
         let survey = self.survey();
         // A locking clause needs the keys of the scanned rows on the coordinator.

@@ -8,11 +8,11 @@ use super::partitioning::Partitioning;
 use super::shipping::Mobility;
 use crate::physical::{Motion, MotionKind, Physical, Sender};
 
-/// The largest number of replica sets among which rows are repartitioned. Each sender keeps a buffer
-/// per receiver, so the number of streams grows with the square of this number.
+/// The largest number of replica sets among which rows are repartitioned. Each sender keeps a
+/// buffer per receiver, so the number of streams grows with the square of this number.
 const REPARTITION_SETS_MAX: usize = 32;
-/// The estimated number of rows from which it pays to group them on the replica sets, at the cost of
-/// a round trip, instead of on the coordinator.
+/// The estimated number of rows from which it pays to group them on the replica sets, at the cost
+/// of a round trip, instead of on the coordinator.
 const PARALLEL_ROWS_MIN: f64 = 50_000.0;
 
 /// The facts about a cluster that distributed planning depends on.

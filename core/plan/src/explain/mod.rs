@@ -209,9 +209,9 @@ impl<'p> Node<'p> {
         }
     }
 
-    /// Adds the `Motion` lines to this subtree, and returns the motions that have delivered its rows
-    /// since the last join. `fetches` tells whether it runs on a coordinator, which must fetch the
-    /// rows of its scans.
+    /// Adds the `Motion` lines to this subtree, and returns the motions that have delivered its
+    /// rows since the last join. `fetches` tells whether it runs on a coordinator, which must fetch
+    /// the rows of its scans.
     fn add_motions(&mut self, fetches: bool) -> Vec<&'static str> {
         let children_fetch = match self.plan {
             Some(Physical::Motion(motion)) => motion.sender == Sender::Coordinator,
@@ -468,7 +468,8 @@ fn rows_per_loop(rows: u64, loops: u64) -> u64 {
     (rows + loops / 2) / loops
 }
 
-/// Returns the EXPLAIN tree of `prepared`. `is_distributed` tells whether a coordinator executes it.
+/// Returns the EXPLAIN tree of `prepared`. `is_distributed` tells whether a coordinator executes
+/// it.
 fn statement(prepared: &Prepared, is_distributed: bool) -> Node<'_> {
     let at_owners = prepared.access.writes_at_owners;
     let mut node = plan_node(&prepared.plan);

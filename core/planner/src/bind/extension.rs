@@ -198,7 +198,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns the OID of a function called `name` that exists only because its extension is installed.
+    /// Returns the OID of a function called `name` that exists only because its extension is
+    /// installed.
     pub(super) fn extension_function(&self, name: &str) -> Option<u32> {
         let mut all = function::of_extensions();
         let found =

@@ -9,8 +9,8 @@
 //!   printed   f((1)::bigint, 'a'::text)
 //! ```
 //!
-//! The binder records the type of each expression in [`ExprTypes`]. [`CastWriter`] then resolves the
-//! operators from those types, and marks each conversion with an [`Expr::ImplicitCast`].
+//! The binder records the type of each expression in [`ExprTypes`]. [`CastWriter`] then resolves
+//! the operators from those types, and marks each conversion with an [`Expr::ImplicitCast`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,7 +208,8 @@ impl CastWriter {
         }
     }
 
-    /// Returns the types to which the operator `name` converts `left` and an operand of type `right`.
+    /// Returns the types to which the operator `name` converts `left` and an operand of type
+    /// `right`.
     fn operand_types(
         &self,
         left: &Expr,

@@ -19,8 +19,8 @@
 //! result to each input row, is called a *mark*. See [`expr::subquery`].
 //!
 //! [`expr`], [`query`] and [`dml`] bind the three kinds of syntax that contain each other, and so
-//! share one [`Binder`]. [`ddl`] builds on them with a [`DdlBinder`]. The files beside these folders
-//! resolve names, check privileges, and prepare the definitions that the catalog stores.
+//! share one [`Binder`]. [`ddl`] builds on them with a [`DdlBinder`]. The files beside these
+//! folders resolve names, check privileges, and prepare the definitions that the catalog stores.
 
 mod canonical_text;
 mod ddl;
@@ -134,15 +134,15 @@ pub struct DefinitionContext<'a> {
     pub search_path: &'a [String],
 }
 
-/// The more costly ways to bind a statement. Whether one is needed shows only after the part that it
-/// affects has been bound, so the statement is then [bound again](Binder::revised_choices).
+/// The more costly ways to bind a statement. Whether one is needed shows only after the part that
+/// it affects has been bound, so the statement is then [bound again](Binder::revised_choices).
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct BindChoices {
-    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its own
-    /// snapshot.
+    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its
+    /// own snapshot.
     calls_volatile_functions: bool,
-    /// Whether the nullable side of each outer join gets a column that is never NULL. Without a key,
-    /// only that column tells a missing row from a row of NULLs.
+    /// Whether the nullable side of each outer join gets a column that is never NULL. Without a
+    /// key, only that column tells a missing row from a row of NULLs.
     marks_nullable_sides: bool,
 }
 
@@ -443,8 +443,8 @@ impl<'a> Binder<'a> {
         (choices != self.choices).then_some(choices)
     }
 
-    /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared` or
-    /// of its user code, because it would read the statement's snapshot.
+    /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared`
+    /// or of its user code, because it would read the statement's snapshot.
     fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
         let is_written = |table| {
             prepared.procedural.is_some() || prepared.access.relations.writes.contains(table)
@@ -501,8 +501,8 @@ impl<'a> Binder<'a> {
         (!exists).then(|| SqlError::new(SqlState::InvalidSchemaName, message))
     }
 
-    /// Like [`Binder::relation`], for a query or DML statement, in which a missing schema also gives
-    /// `42P01`.
+    /// Like [`Binder::relation`], for a query or DML statement, in which a missing schema also
+    /// gives `42P01`.
     fn queried_relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {
         match self.find_relation(name) {
             Some(relation) => {

@@ -1,8 +1,8 @@
 //! The choice between a built-in and a user-defined function or type of the same name.
 //!
 //! As in PostgreSQL (manual, "Type Conversion: Functions"), all visible functions compete by their
-//! argument types, and the search path decides only between equal signatures. A name that PostgreSQL
-//! does not have, such as `datetime` or `bucket_id`, never hides a user's object.
+//! argument types, and the search path decides only between equal signatures. A name that
+//! PostgreSQL does not have, such as `datetime` or `bucket_id`, never hides a user's object.
 //!
 //! A [stored tree](super::resolved_tree) refers to every user-defined object by OID. An unqualified
 //! name in it is therefore built in, and no function or type that is created later can capture it.
@@ -122,8 +122,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Like [`Binder::prefers_user_function`], for a call whose `arguments` are bound differently if
-    /// it is built in, as those of an aggregate are. Binds them in a copy of the clause `at`.
+    /// Like [`Binder::prefers_user_function`], for a call whose `arguments` are bound differently
+    /// if it is built in, as those of an aggregate are. Binds them in a copy of the clause `at`.
     pub(super) fn is_user_call(
         &mut self,
         name: &QualifiedName,
@@ -160,8 +160,8 @@ impl Binder<'_> {
         Ok(args)
     }
 
-    /// Returns the name of the user-defined type that `ty`, which is not an array, means although it
-    /// is also built in. Returns `None` if there is no such type.
+    /// Returns the name of the user-defined type that `ty`, which is not an array, means although
+    /// it is also built in. Returns `None` if there is no such type.
     pub(super) fn preferred_user_type(&self, ty: &TypeName) -> Option<QualifiedName> {
         if self.has_resolved_names() || ty.name.schema.is_some() || !ty.modifiers.is_empty() {
             return None;

@@ -78,7 +78,8 @@ impl Binder<'_> {
         changes
     }
 
-    /// Returns whether a partition key of `table`, or of a partition below it, reads one of `columns`.
+    /// Returns whether a partition key of `table`, or of a partition below it, reads one of
+    /// `columns`.
     pub(super) fn assigns_partition_key(
         &self,
         table: &TableDef,

@@ -335,8 +335,8 @@ impl Binder<'_> {
         basalt_parser::parse_expression(&text).map(Some)
     }
 
-    /// Returns the primary `key` of a table with `columns`, without a leading `bucket_id` that is not
-    /// one of them. Rows are stored by bucket in any case.
+    /// Returns the primary `key` of a table with `columns`, without a leading `bucket_id` that is
+    /// not one of them. Rows are stored by bucket in any case.
     pub(super) fn key_without_bucket<'k>(
         &self,
         key: &'k [Ident],
@@ -355,7 +355,8 @@ impl Binder<'_> {
     }
 
     /// Binds a `block`, as a call of a procedure that is not in the catalog. Its steps are bound
-    /// now to find the types of its parameters, variables and result, and are planned when they run.
+    /// now to find the types of its parameters, variables and result, and are planned when they
+    /// run.
     pub fn block(&mut self, block: &Block) -> SqlResult<BoundStatement> {
         self.check_picodata("a block with LET, RETURN QUERY or parameters")?;
         if block.param_count > 0 {
@@ -417,8 +418,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// Binds the step `sql`, and adds the parameter types that it determines to `types`. Returns its
-    /// columns, or `None` if it is not a query.
+    /// Binds the step `sql`, and adds the parameter types that it determines to `types`. Returns
+    /// its columns, or `None` if it is not a query.
     fn step_columns(
         &self,
         sql: &str,
@@ -442,8 +443,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Returns the columns of a block whose `RETURN QUERY` steps have the `results`, and gives casts
-    /// to the `steps` that need them. As in `UNION`, the first query determines the names.
+    /// Returns the columns of a block whose `RETURN QUERY` steps have the `results`, and gives
+    /// casts to the `steps` that need them. As in `UNION`, the first query determines the names.
     fn block_columns(
         &mut self,
         results: &[(usize, Vec<ResultColumn>)],

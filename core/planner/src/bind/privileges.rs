@@ -515,8 +515,8 @@ pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
         }
         _ => false,
     };
-    // The creator of a trigger, an aggregate or an operator needs the privilege on the functions that
-    // it calls.
+    // The creator of a trigger, an aggregate or an operator needs the privilege on the functions
+    // that it calls.
     let checks_calls = match &prepared.plan {
         Plan::Ddl(Ddl { request: Some(DdlRequest::Trigger { .. }), .. }, _) => true,
         Plan::Ddl(Ddl { request: Some(DdlRequest::CreateFunction { def, .. }), .. }, _) => {

@@ -155,8 +155,8 @@ fn replace_operator(node: NodeMut<'_>, operators: &BTreeMap<u32, QualifiedName>)
     }
 }
 
-/// Replaces the first argument of the call `node` with a call without arguments if it names one of the
-/// text search `configurations`.
+/// Replaces the first argument of the call `node` with a call without arguments if it names one of
+/// the text search `configurations`.
 fn replace_configuration(node: NodeMut<'_>, configurations: &BTreeMap<u32, QualifiedName>) {
     let args = match node {
         NodeMut::Expr(Expr::Function(call)) => &mut call.args.exprs,

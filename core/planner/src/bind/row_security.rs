@@ -1,5 +1,5 @@
-//! Row-level security: adds the policies of a table to the statements that use it (PostgreSQL manual,
-//! "CREATE POLICY").
+//! Row-level security: adds the policies of a table to the statements that use it (PostgreSQL
+//! manual, "CREATE POLICY").
 //!
 //! ```text
 //!   UPDATE doc SET body = $1 WHERE f(title)
@@ -10,8 +10,8 @@
 //!           └── Scan doc
 //! ```
 //!
-//! The policies depend on the user, whose identity is part of the plan cache's key. Foreign keys and
-//! unique keys are enforced by plans of their own, and so see all rows.
+//! The policies depend on the user, whose identity is part of the plan cache's key. Foreign keys
+//! and unique keys are enforced by plans of their own, and so see all rows.
 
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_expr::Expr;
@@ -103,7 +103,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Returns the target of a statement whose clauses are all bound, or `None` if no policies apply.
+    /// Returns the target of a statement whose clauses are all bound, or `None` if no policies
+    /// apply.
     pub(super) fn secured_target(&mut self, target: &DmlTarget) -> Option<SecuredTarget> {
         let secured = self.secured(&target.table, target.base_role())?;
         let is_read = self.privileges.target_reads > target.earlier_reads;

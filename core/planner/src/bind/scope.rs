@@ -25,12 +25,14 @@ pub struct ScopeColumn {
     pub qualified_only: bool,
     /// The privilege that a reference to the column needs, if any.
     pub required: Option<Required>,
-    /// The `n` of the name `col_n`, which Picodata gives to a subquery's expression without an alias.
+    /// The `n` of the name `col_n`, which Picodata gives to a subquery's expression without an
+    /// alias.
     pub expression_number: Option<u16>,
 }
 
 impl ScopeColumn {
-    /// Creates a column that belongs to no table, and that neither `*` nor its name alone refers to.
+    /// Creates a column that belongs to no table, and that neither `*` nor its name alone refers
+    /// to.
     pub fn hidden(name: &str, ty: SqlType) -> ScopeColumn {
         ScopeColumn {
             name: name.to_owned(),

@@ -122,8 +122,8 @@ impl Binder<'_> {
         bound
     }
 
-    /// Like [`Binder::computed_expression`], for an index. Every replica computes an inlined body by
-    /// itself, so a function that is only declared immutable is called by the writer instead.
+    /// Like [`Binder::computed_expression`], for an index. Every replica computes an inlined body
+    /// by itself, so a function that is only declared immutable is called by the writer instead.
     fn indexed_expression(
         &mut self,
         expr: &ast::Expr,

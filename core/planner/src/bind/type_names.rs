@@ -223,7 +223,8 @@ pub fn is_own_name(name: &str) -> bool {
     matches!(name, "datetime" | "double" | "string" | "unsigned")
 }
 
-/// Returns the base type and modifier of the domain `name` in `information_schema`, if there is one.
+/// Returns the base type and modifier of the domain `name` in `information_schema`, if there is
+/// one.
 fn standard_domain(name: &str) -> Option<(SqlType, i32)> {
     Some(match name {
         "cardinal_number" => (SqlType::Int4, NO_TYPMOD),

@@ -53,9 +53,9 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
     planned
 }
 
-/// Returns another plan for `written` if a condition has an unknown value of a skewed column, and the
-/// `ordered` plan has much to do before its first row. A hash join, for example, would hash all rows
-/// with the most common value.
+/// Returns another plan for `written` if a condition has an unknown value of a skewed column, and
+/// the `ordered` plan has much to do before its first row. A hash join, for example, would hash all
+/// rows with the most common value.
 ///
 /// The other plan either starts at once, or is unordered and can get a trial of one that does. It
 /// costs at most twice as much for an average value.

@@ -270,7 +270,8 @@ impl<'a> Estimator<'a> {
                 let mut others = sampled.clone().filter_map(|(statistics, partition)| {
                     by_name(statistics, partition, &column.name)
                 });
-                // A column that differs between partitions, such as their key, cannot be generalized.
+                // A column that differs between partitions, such as their key, cannot be
+                // generalized.
                 others.all(|other| known.overlaps(&other)).then(|| match known.id == id {
                     true => known,
                     false => Arc::new(ColumnStatistics { id, ..ColumnStatistics::clone(&known) }),

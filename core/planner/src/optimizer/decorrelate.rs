@@ -14,8 +14,8 @@
 //! ```
 //!
 //! An `EXISTS` that is only part of a condition becomes a left join with its distinct keys, if that
-//! is cheaper than running it for each row. `a = 1 OR k IN (…)` becomes the union of a scan and a semi
-//! join, if keys find the few rows of both.
+//! is cheaper than running it for each row. `a = 1 OR k IN (…)` becomes the union of a scan and a
+//! semi join, if keys find the few rows of both.
 //!
 //! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
 //! `NOT IN` is also left alone if either side can be NULL, because it then differs from an anti
@@ -48,8 +48,8 @@ use super::predicate_pushdown::pushdown;
 use super::search::union_all;
 use crate::row_identifier::identified_key;
 
-/// The factor by which a [union](as_union) must be cheaper than the scan that it replaces. That scan
-/// could stop early, in the order of a key.
+/// The factor by which a [union](as_union) must be cheaper than the scan that it replaces. That
+/// scan could stop early, in the order of a key.
 const UNION_GAIN_MIN: f64 = 10.0;
 
 /// Converts subqueries to joins where possible.
@@ -263,8 +263,8 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
 }
 
 /// Converts an uncorrelated `IN` subquery whose result is one branch of an `OR` among the filter
-/// `conditions` to a union: the rows that satisfy the other branches, and the remaining rows that the
-/// subquery matches. Returns the union and the index of the condition that it replaces.
+/// `conditions` to a union: the rows that satisfy the other branches, and the remaining rows that
+/// the subquery matches. Returns the union and the index of the condition that it replaces.
 fn as_union(
     mark: &Mark,
     conditions: &[Expr],
@@ -313,8 +313,8 @@ fn as_union(
     Some((union_all(vec![Logical::Mark(over(others)), matched]), at))
 }
 
-/// Returns whether `plan` is a scan without locks, and `keys` is just the first column of one of its
-/// table's keys.
+/// Returns whether `plan` is a scan without locks, and `keys` is just the first column of one of
+/// its table's keys.
 fn leads_key(plan: &Logical, keys: &[Expr]) -> bool {
     let Logical::Scan(Scan { relation: Relation::Table(table), columns, locking: None, .. }) = plan
     else {

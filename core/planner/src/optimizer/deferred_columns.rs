@@ -19,7 +19,8 @@ use super::decorrelate::can_fail;
 use super::inlines_within_limits;
 use super::predicate_pushdown::substitute;
 
-/// Moves the projections that [may fail](is_deferred) above joins, and into conditional expressions.
+/// Moves the projections that [may fail](is_deferred) above joins, and into conditional
+/// expressions.
 pub fn defer_failing_columns(plan: &mut Logical) {
     plan.inputs_mut().into_iter().for_each(defer_failing_columns);
     match plan {
@@ -80,7 +81,8 @@ fn merge_into(input: &mut Logical, readers: Vec<&mut Expr>) {
     remove_projection(input);
 }
 
-/// Moves a deferred projection above `plan`, a mark join or a filter, unless that computes it anyway.
+/// Moves a deferred projection above `plan`, a mark join or a filter, unless that computes it
+/// anyway.
 fn lift_above_test(plan: &mut Logical) {
     let deferred = |input: &Logical| deferred_projection(input).map(<[Expr]>::to_vec);
     let (exprs, readers) = match plan {

@@ -58,7 +58,8 @@ fn above_sort(input: &Logical, keys: &[SortKey]) -> Option<Logical> {
             let input = Box::new(above_sort(input, &keys.iter().map(below).collect::<Vec<_>>())?);
             Some(Logical::Project { input, exprs: exprs.clone() })
         }
-        // These conditions follow those of a policy, which stay in the scan unless they are deferred.
+        // These conditions follow those of a policy, which stay in the scan unless they are
+        // deferred.
         Logical::Filter { input, conditions } => {
             let sorted = above_sort(input, keys).or_else(|| {
                 let is_deferred = conditions.iter().any(has_effects) && has_order(input, keys);
@@ -83,8 +84,8 @@ fn has_effects(condition: &Expr) -> bool {
     condition.has_side_effects() || condition.is_volatile() && condition.calls_user_code()
 }
 
-/// Returns whether `rows` are those of one table, and the first of `keys` is a column of its primary
-/// key or of an index.
+/// Returns whether `rows` are those of one table, and the first of `keys` is a column of its
+/// primary key or of an index.
 fn has_order(mut rows: &Logical, keys: &[SortKey]) -> bool {
     let mut first = keys.first().and_then(|key| key.expr.column_position());
     while let Logical::Project { input, exprs } = rows {

@@ -60,7 +60,8 @@ fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
 }
 
 /// Moves each of `conditions` that cannot fail before the first one that can fail on one of its
-/// columns. PostgreSQL evaluates the cheaper condition first, so `a / b > 1 AND b <> 0` works there.
+/// columns. PostgreSQL evaluates the cheaper condition first, so `a / b > 1 AND b <> 0` works
+/// there.
 fn guards_first(mut conditions: Vec<Expr>) -> Vec<Expr> {
     if conditions.len() > COMPARED_CONDITIONS_MAX {
         return conditions;

@@ -123,8 +123,8 @@ impl Interpreter<'_> {
         let (from, datum) = (value.ty(), value.to_datum());
         step_budget::check_size(&datum)?;
         if to.element().unwrap_or(to).is_oid_alias() || self.sql_runner.has_user_cast(from, to) {
-            // A user-defined cast, or one to a type such as `regclass`, needs the catalog, so it runs
-            // as a query.
+            // A user-defined cast, or one to a type such as `regclass`, needs the catalog, so it
+            // runs as a query.
             let query = format!("SELECT $1::{}", stored_name::type_name(to.uncollated(), -1));
             let prepared = self.sql_runner.prepare(&query, &[from])?;
             return self.evaluate_prepared(&prepared, &[datum]);

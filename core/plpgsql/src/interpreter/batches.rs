@@ -8,8 +8,8 @@
 //! ```
 //! The first statement of a group runs the others ahead of time. Each then takes its turn as usual,
 //! except that its result is already there, so `FOUND`, `ROW_COUNT`, assignments and error contexts
-//! need no rules of their own. A group contains no savepoint, so an error in any turn also undoes the
-//! statements that have run ahead.
+//! need no rules of their own. A group contains no savepoint, so an error in any turn also undoes
+//! the statements that have run ahead.
 //!
 //! Only current plans join a group, because planning can fail, and must do so in its turn.
 //!

@@ -73,8 +73,8 @@ struct Interpreter<'a> {
     /// An empty vector whose allocation the parameters of the next statement reuse.
     spare_params: Vec<Datum>,
     result_type: SqlType,
-    /// The collation of the arguments, which variables have unless they declare another. `None` is the
-    /// default.
+    /// The collation of the arguments, which variables have unless they declare another. `None` is
+    /// the default.
     collation: Option<Collation>,
     /// The value of `RETURN`.
     returned: Option<Value>,

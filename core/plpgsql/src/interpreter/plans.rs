@@ -396,7 +396,8 @@ impl Interpreter<'_> {
         self.sql_runner.execute(&plan.prepared, params, rows)
     }
 
-    /// Fails with SQLSTATE 0A000 if only a volatile routine may run `prepared`, and this is not one.
+    /// Fails with SQLSTATE 0A000 if only a volatile routine may run `prepared`, and this is not
+    /// one.
     #[inline(always)]
     pub(super) fn check_volatility(&self, prepared: &Prepared) -> SqlResult<()> {
         if self.program.options.is_read_only

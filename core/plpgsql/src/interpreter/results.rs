@@ -114,7 +114,8 @@ impl Interpreter<'_> {
         self.set_found(self.row_count > 0);
         for mut row in buffer.rows {
             self.sql_runner.charge()?;
-            // Fields are read by ID, so a row must have the declared type and not that of the query.
+            // Fields are read by ID, so a row must have the declared type and not that of the
+            // query.
             let datum = match self.result_type {
                 SqlType::Composite(ty) if !has_nested_rows => Datum::Record(Record::new(ty, row)),
                 ty if ty.is_row() => self.convert_result(Value::row(given, row), message)?,

@@ -121,8 +121,8 @@ impl CopyBatch {
         Ok(values)
     }
 
-    /// Returns `error` with a context line that names the target table `relation` and the input line
-    /// of the row at the position `row`.
+    /// Returns `error` with a context line that names the target table `relation` and the input
+    /// line of the row at the position `row`.
     pub fn add_context(&self, row: usize, relation: &str, error: SqlError) -> SqlError {
         let (line, end) = self.lines[row];
         let start = self.lines[..row].last().and_then(|(_, end)| *end).unwrap_or(0);

@@ -5,13 +5,14 @@
 //!   CopyData ◄─ lines ◄─ the rows of a query
 //! ```
 //!
-//! Incoming rows are inserted with prepared statements, which route them to the replica sets that own
-//! them. If the table allows it, each statement takes more [packed rows](basalt_exec::write::packed_rows)
-//! than the previous one, up to 16 MiB, because a statement sorts its rows and visits each bucket
-//! once. Otherwise it takes the values of a few hundred rows as parameters. A faster client is slowed
-//! by backpressure on its socket. If a statement violates a constraint, its rows are inserted again
-//! in smaller parts to find the offending one. A row may precede its parent in the same table, so
-//! missing parents there are looked up again after the last statement.
+//! Incoming rows are inserted with prepared statements, which route them to the replica sets that
+//! own them. If the table allows it, each statement takes more [packed
+//! rows](basalt_exec::write::packed_rows) than the previous one, up to 16 MiB, because a statement
+//! sorts its rows and visits each bucket once. Otherwise it takes the values of a few hundred rows
+//! as parameters. A faster client is slowed by backpressure on its socket. If a statement violates
+//! a constraint, its rows are inserted again in smaller parts to find the offending one. A row may
+//! precede its parent in the same table, so missing parents there are looked up again after the
+//! last statement.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -432,7 +433,8 @@ impl<E: Engine> Session<E> {
     async fn copy_out(&mut self, copy: &CopyOut) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         let pages = self.plan_pages(copy).await;
-        // The limit keeps other instances from buffering a whole table that turns out to need pages.
+        // The limit keeps other instances from buffering a whole table that turns out to need
+        // pages.
         let rows_max = pages.as_ref().map(|_| PAGED_ROWS_MIN);
         let suffix = rows_max.map_or(String::new(), |rows| format!(" LIMIT {rows}"));
         let query = format!("{}{suffix}", copy.query);
@@ -561,8 +563,8 @@ impl CopyLoader<'_> {
         batch.row_count() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
     }
 
-    /// Adds `batch` to the pending ones, and returns whether they should be inserted now. A statement
-    /// may use `statement_bytes` of memory.
+    /// Adds `batch` to the pending ones, and returns whether they should be inserted now. A
+    /// statement may use `statement_bytes` of memory.
     fn add(&mut self, batch: CopyBatch, statement_bytes: usize) -> bool {
         let has_memory = self.memory.reserve(batch.memory_bytes()).is_ok();
         self.pending_rows += batch.row_count() as u64;

@@ -1,7 +1,7 @@
 //! `COPY TO` of a large table, in pages of whole buckets.
 //!
-//! Each page is a query for the rows of some buckets, and all pages are read in one transaction. The
-//! session holds only one page at a time, regardless of the table's size and where its rows are
+//! Each page is a query for the rows of some buckets, and all pages are read in one transaction.
+//! The session holds only one page at a time, regardless of the table's size and where its rows are
 //! stored. The number of buckets per page adapts to their size. Only a single bucket that exceeds a
 //! page, such as that of a large global table, needs a temporary file.
 

@@ -172,8 +172,8 @@ async fn reopen(
     Ok(())
 }
 
-/// Computes the remaining rows of the cursors that outlast their transaction, which is about to end:
-/// those that loops are reading, and for a client those that are declared `WITH HOLD`.
+/// Computes the remaining rows of the cursors that outlast their transaction, which is about to
+/// end: those that loops are reading, and for a client those that are declared `WITH HOLD`.
 ///
 /// # Errors
 /// The errors of their functions and locks, or 0A000 if their rows are outdated.

@@ -20,7 +20,8 @@ impl Settings {
     }
 
     /// Fails with `0A000` if the statement `sql` has a backslash whose meaning the current value of
-    /// `standard_conforming_strings` would change. Old dumps turn that setting off, but rarely need to.
+    /// `standard_conforming_strings` would change. Old dumps turn that setting off, but rarely need
+    /// to.
     pub fn check_backslashes(&self, sql: &str) -> SqlResult<()> {
         if !self.has_escapes_in_strings {
             return Ok(());
@@ -121,9 +122,9 @@ impl Settings {
 
     /// Returns the schemas to search when `user` is the current user, without duplicates.
     ///
-    /// The only temporary schema among them is `temporary`, the session's own. It precedes the entry
-    /// `pg_temp`, or comes first if there is none. A `SECURITY DEFINER` routine lists `pg_temp` last,
-    /// so that its caller cannot shadow its tables.
+    /// The only temporary schema among them is `temporary`, the session's own. It precedes the
+    /// entry `pg_temp`, or comes first if there is none. A `SECURITY DEFINER` routine lists
+    /// `pg_temp` last, so that its caller cannot shadow its tables.
     pub fn expanded_search_path(&self, user: &str, temporary: Option<&str>) -> Vec<String> {
         let listed = self.search_path().into_iter();
         let mut path: Vec<String> =

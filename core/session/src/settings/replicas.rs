@@ -26,7 +26,8 @@ impl Settings {
         self.is_hot_standby
     }
 
-    /// Fails with SQLSTATE 25006 if the session acts as one on a hot standby, which rejects `command`.
+    /// Fails with SQLSTATE 25006 if the session acts as one on a hot standby, which rejects
+    /// `command`.
     pub fn check_not_standby(&self, command: &str) -> SqlResult<()> {
         if !self.is_hot_standby {
             return Ok(());

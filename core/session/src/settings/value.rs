@@ -51,7 +51,8 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
             Err(_) => Err(invalid(setting, &text)),
         },
         SettingKind::Enum(choices) => {
-            // A setting with the choices `on` and `off` accepts the other spellings of a Boolean too.
+            // A setting with the choices `on` and `off` accepts the other spellings of a Boolean
+            // too.
             let word = boolean(setting, &text).unwrap_or_else(|_| text.trim().to_owned());
             let found = choices.iter().find(|c| c.eq_ignore_ascii_case(&word));
             found.map(|c| (*c).to_owned()).ok_or_else(|| {

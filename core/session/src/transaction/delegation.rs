@@ -112,8 +112,8 @@ impl Transaction {
         }
     }
 
-    /// Gives up a delegated statement whose response is lost. The statement may still be running, so
-    /// the following requests must supersede all attempts and snapshots that it can make.
+    /// Gives up a delegated statement whose response is lost. The statement may still be running,
+    /// so the following requests must supersede all attempts and snapshots that it can make.
     pub fn abandon_delegation(&self) {
         self.attempt.update(|attempt| attempt + ATTEMPTS_PER_STATEMENT_MAX);
         self.snapshot_slots.borrow_mut().skip_generations();

@@ -1,12 +1,12 @@
 //! Reads of cold tables and of tables with spilled writes, overlaid with the transaction's own
 //! writes.
 //!
-//! A scan returns the rows that it finds in memory and ends its batch at the first missing block. It
-//! asks for a wait only if it has made no progress.
+//! A scan returns the rows that it finds in memory and ends its batch at the first missing block.
+//! It asks for a wait only if it has made no progress.
 //!
-//! Each row that an index finds costs a disk read, so a scan of the table replaces the scan of a large
-//! index range. The reader makes this choice instead of the planner, because the files tell the size of
-//! the actual range, whereas a plan is shared by all values and has no statistics.
+//! Each row that an index finds costs a disk read, so a scan of the table replaces the scan of a
+//! large index range. The reader makes this choice instead of the planner, because the files tell
+//! the size of the actual range, whereas a plan is shared by all values and has no statistics.
 
 use std::ops::RangeBounds;
 
@@ -171,8 +171,8 @@ impl StoreReader<'_> {
         Ok(batch.cost.min(limit))
     }
 
-    /// Returns the table and columns under which the keys of the rows that `request` finds must join the
-    /// read set, or `None` if its range suffices.
+    /// Returns the table and columns under which the keys of the rows that `request` finds must
+    /// join the read set, or `None` if its range suffices.
     fn recorded_rows(&self, request: &ScanRequest<'_>) -> Option<(TableId, ColumnSet)> {
         let (ScanSource::Index(index) | ScanSource::IndexInBucket(index, _)) = request.source
         else {
@@ -209,8 +209,8 @@ impl Batch<'_, '_> {
         self.last.is_some() && (self.cost >= self.limit || self.bytes >= BATCH_BYTES)
     }
 
-    /// Merges the `stored` entries with the transaction's `own`, which hide those with the same key,
-    /// until the batch is full. Returns whether both are exhausted.
+    /// Merges the `stored` entries with the transaction's `own`, which hide those with the same
+    /// key, until the batch is full. Returns whether both are exhausted.
     fn add_all(
         &mut self,
         stored: impl Iterator<Item = Result<ColdEntry, ColdWait>>,

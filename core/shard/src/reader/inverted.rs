@@ -1,8 +1,8 @@
 //! Scans of inverted indexes, for tables of either engine.
 //!
-//! The index only proposes primary keys. Each is then looked up like any other key, which takes care
-//! of visibility and of the transaction's own writes. The start of the scan's range holds the encoded
-//! [`TermSearch`], and its position holds the primary key from which it continues.
+//! The index only proposes primary keys. Each is then looked up like any other key, which takes
+//! care of visibility and of the transaction's own writes. The start of the scan's range holds the
+//! encoded [`TermSearch`], and its position holds the primary key from which it continues.
 //!
 //! The read set gets the entries of enough terms that no row can start or stop to match without
 //! having one of them, which prevents phantoms.
@@ -75,7 +75,8 @@ impl StoreReader<'_> {
 }
 
 impl<'s> InvertedScan<'s, '_> {
-    /// Implements [`Reader::scan`](basalt_exec::Reader::scan). `position` is unchanged after an error.
+    /// Implements [`Reader::scan`](basalt_exec::Reader::scan). `position` is unchanged after an
+    /// error.
     pub fn run(
         &self,
         position: &mut ScanPosition,
@@ -189,9 +190,9 @@ impl<'s> InvertedScan<'s, '_> {
         self.reader.or_wait(self.reader.get_cold(store, table, bucket, key.as_slice()))
     }
 
-    /// Adds the rows with `keys` up to the first that is on disk, and returns the key of that one. If
-    /// it is the very first, asks to wait for all missing rows instead. Also stops once `tested` has
-    /// reached its limit.
+    /// Adds the rows with `keys` up to the first that is on disk, and returns the key of that one.
+    /// If it is the very first, asks to wait for all missing rows instead. Also stops once `tested`
+    /// has reached its limit.
     fn add_cold_rows<'k>(
         &self,
         keys: &'k [(BucketId, Key)],
@@ -222,8 +223,8 @@ impl<'s> InvertedScan<'s, '_> {
         Ok(None)
     }
 
-    /// Adds a found row of a cold table to the read set. Validation might otherwise not know that the
-    /// version on disk had one of the recorded terms.
+    /// Adds a found row of a cold table to the read set. Validation might otherwise not know that
+    /// the version on disk had one of the recorded terms.
     fn record_row(&self, bucket: BucketId, key: &Key) {
         if let Some(own) = self.reader.overlay.filter(|_| !self.request.skips_validation) {
             let table = self.request.table;

@@ -1,8 +1,8 @@
 //! Scans of vector indexes, which return rows in the order of a lower bound of their distances.
 //!
-//! One call reads the codes of one chunk of the entries, and returns the page of rows with the least
-//! bounds after those of the previous page. An entry does not change while a statement can see its
-//! row, so the pages neither repeat nor miss a row, whatever is written between them.
+//! One call reads the codes of one chunk of the entries, and returns the page of rows with the
+//! least bounds after those of the previous page. An entry does not change while a statement can
+//! see its row, so the pages neither repeat nor miss a row, whatever is written between them.
 //!
 //! Any new vector could be the nearest, so the read set gets the whole index.
 
@@ -114,8 +114,8 @@ pub(super) struct VectorScan<'s, 'r> {
 }
 
 impl<'s> VectorScan<'s, '_> {
-    /// Implements [`Reader::scan`](basalt_exec::Reader::scan), except that the size of the page limits
-    /// the rows. `position` is unchanged after an error.
+    /// Implements [`Reader::scan`](basalt_exec::Reader::scan), except that the size of the page
+    /// limits the rows. `position` is unchanged after an error.
     pub fn run(
         &self,
         position: &mut ScanPosition,
@@ -171,8 +171,8 @@ impl<'s> VectorScan<'s, '_> {
         Ok(1 + scanned_bytes / ENTRY_BYTES_PER_ROW)
     }
 
-    /// Fills `page` from the current chunk of `lists`, and returns the bytes of the entries that it has
-    /// read. For the first page, it also determines the end of the chunk.
+    /// Fills `page` from the current chunk of `lists`, and returns the bytes of the entries that it
+    /// has read. For the first page, it also determines the end of the chunk.
     fn fill<'a>(
         &self,
         page: &mut Page<'a>,

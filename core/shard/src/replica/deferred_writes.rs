@@ -37,8 +37,8 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Lets readers find the deferred writes in `spilled`, a copy of their transaction's write buffer,
-    /// until they are applied or discarded. All of them must have been logged.
+    /// Lets readers find the deferred writes in `spilled`, a copy of their transaction's write
+    /// buffer, until they are applied or discarded. All of them must have been logged.
     pub fn keep_spilled_writes(&mut self, spilled: Store) {
         if self.store.has_deferred_writes() {
             self.deferred.spilled = Some(Box::new(spilled));

@@ -108,8 +108,8 @@ impl ShardReplica {
         self.change_feed(now, FeedChange::Tick(stamp)).map(drop)
     }
 
-    /// Issues the timestamp of a commit, which leaves room for the positions of its `changes` if the
-    /// feed records them.
+    /// Issues the timestamp of a commit, which leaves room for the positions of its `changes` if
+    /// the feed records them.
     #[inline]
     pub(super) fn next_stamp(&mut self, now: Now, changes: u64) -> Timestamp {
         if self.feed.is_recording() {

@@ -8,8 +8,8 @@
 //!   sync      once the ring has closed the draft, make the stored tables match the catalog
 //! ```
 //! Installing changes no committed row and no definition version, so other transactions are not
-//! affected. An abort needs no undo log, because the sync removes whatever the catalog does not have.
-//! The sync also creates the tables of drafts in which this replica set took no part.
+//! affected. An abort needs no undo log, because the sync removes whatever the catalog does not
+//! have. The sync also creates the tables of drafts in which this replica set took no part.
 //!
 //! A schema entry takes effect when it commits. The leader keeps serving until then, which is safe
 //! because locks and fences keep later entries from depending on it, and it proposes only one at a
@@ -102,8 +102,8 @@ impl ShardReplica {
         Ok(self.last_schema_entry)
     }
 
-    /// Proposes and applies `writes` to storage that is private to the uncommitted schema changes of
-    /// `transaction`, and returns the entry's index. They must all belong to one table.
+    /// Proposes and applies `writes` to storage that is private to the uncommitted schema changes
+    /// of `transaction`, and returns the entry's index. They must all belong to one table.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -179,8 +179,8 @@ impl ShardReplica {
     }
 
     /// Returns the change that makes the stored tables match the catalog in `ring` and finishes the
-    /// closed drafts. Returns `None` if there is nothing to do, or if that must wait for the rows of
-    /// a closed draft. `has_buckets` tells whether this replica set owns any bucket.
+    /// closed drafts. Returns `None` if there is nothing to do, or if that must wait for the rows
+    /// of a closed draft. `has_buckets` tells whether this replica set owns any bucket.
     ///
     /// `changed` lists the tables whose definitions have changed since the last sync was applied.
     /// Only those and the tables of drafts are examined. For `None`, all tables are.
@@ -249,8 +249,8 @@ impl ShardReplica {
     }
 
     /// Returns whether the columns or indexes of the sharded `table` changed while this replica set
-    /// had no share of it. Its staged rows may then have other types or lack index entries. They can
-    /// be dropped, because the source of a migration copies a changed table again.
+    /// had no share of it. Its staged rows may then have other types or lack index entries. They
+    /// can be dropped, because the source of a migration copies a changed table again.
     fn has_outdated_storage(&self, table: &TableRef, ring: &RingState) -> bool {
         let Some(stored) = self.store.table(table.id) else { return false };
         if stored.version == table.version || stored.is_global() {

@@ -56,7 +56,8 @@ impl<'a> ConflictingWrite<'a> {
         ConflictingWrite { table, bucket, key, row, writer: Writer::Prepared(id) }
     }
 
-    /// Returns a write that stands for the intents of a large transaction, which block all of `table`.
+    /// Returns a write that stands for the intents of a large transaction, which block all of
+    /// `table`.
     fn intents(id: TransactionId, table: TableId) -> ConflictingWrite<'a> {
         ConflictingWrite {
             table,
@@ -161,7 +162,8 @@ impl OpenTransaction {
             {
                 conflict("a table that it read has since been written, and the writes flushed")
             }
-            // Validation is less exact than the search, for example if a row's old version is on disk.
+            // Validation is less exact than the search, for example if a row's old version is on
+            // disk.
             None => {
                 let written = store.written_after(at, |table| has_read(&table));
                 let mut tables = written.take(WRITES_SEARCHED_MAX).map(|(table, ..)| table);
@@ -183,8 +185,8 @@ fn changed_table(name: &str) -> String {
 }
 
 impl Transactions {
-    /// Returns the `40001` error for the transaction `id`, whose reads are invalid. It names the row,
-    /// or else another cause, such as a bucket move or a flush.
+    /// Returns the `40001` error for the transaction `id`, whose reads are invalid. It names the
+    /// row, or else another cause, such as a bucket move or a flush.
     pub fn explain_conflict(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
         self.open.get(&id).map_or_else(transaction_lost, |open| open.explain_conflict(shard, id))
     }

@@ -21,8 +21,8 @@ impl Transactions {
         self.open.get(&id)?.draft.definitions.get(&table)
     }
 
-    /// Returns whether the uncommitted DDL of the transaction `id` keeps all others from writing and
-    /// locking the rows of the stored `table`, so that its own writes need no row locks.
+    /// Returns whether the uncommitted DDL of the transaction `id` keeps all others from writing
+    /// and locking the rows of the stored `table`, so that its own writes need no row locks.
     pub fn is_sole_writer(&self, id: TransactionId, table: TableId) -> bool {
         self.open.get(&id).is_some_and(|open| open.is_sole_writer(&self.table_locks, id, table))
     }
@@ -169,8 +169,8 @@ impl Transactions {
 }
 
 impl OpenTransaction {
-    /// Builds the new indexes of `table` over the buffered writes if they are too many for one turn.
-    /// Each call processes one slice, and returns `false` while rows remain.
+    /// Builds the new indexes of `table` over the buffered writes if they are too many for one
+    /// turn. Each call processes one slice, and returns `false` while rows remain.
     fn build_indexes(&mut self, table: &TableRef) -> bool {
         while let Some(own) = self.writes.table(table.id).cloned()
             && self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX

@@ -2,18 +2,18 @@
 //! validation at commit.
 //!
 //! A statement reads a new snapshot, and then locks the rows that it writes or selects for locking,
-//! and those that its [constraint checks](basalt_exec::constraints::constraint_locks) rely on. Its result stands
-//! if none of them changed between the snapshot and the lock. Otherwise the statement is rolled back
-//! and runs again on a newer snapshot. It keeps its locks, except on deleted rows, so the same rows
-//! cannot change again:
+//! and those that its [constraint checks](basalt_exec::constraints::constraint_locks) rely on. Its
+//! result stands if none of them changed between the snapshot and the lock. Otherwise the statement
+//! is rolled back and runs again on a newer snapshot. It keeps its locks, except on deleted rows,
+//! so the same rows cannot change again:
 //!
 //! ```text
 //!   A: UPDATE … SET n = n + 1   reads n = 1 ── waits ── locks, sees the change ── reads n = 2
 //!   B: UPDATE … SET n = n + 1   locks, writes n = 2 ──── COMMIT
 //! ```
 //!
-//! Unless its snapshot is [retained](super::retained_snapshots), nothing that a statement has read is
-//! kept after it ends.
+//! Unless its snapshot is [retained](super::retained_snapshots), nothing that a statement has read
+//! is kept after it ends.
 //!
 //! The commit only confirms that the locks
 //! were held throughout, which fails if the leader has changed or a locked row has migrated.
@@ -61,7 +61,8 @@ impl Transactions {
         } else {
             let validity = open.validity(shard);
             if validity == ReadValidity::Invalidated {
-                // An earlier reader of the retained snapshot is affected, so repeating this one is futile.
+                // An earlier reader of the retained snapshot is affected, so repeating this one is
+                // futile.
                 return Err(open.explain_conflict(shard, id));
             }
             validity == ReadValidity::Valid

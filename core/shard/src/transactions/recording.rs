@@ -13,8 +13,8 @@ use crate::txn::ReadSet;
 /// limit divided by this number, or `PRESENCE_BYTES_MAX`, which can still be freed in one turn.
 const PRESENCE_DIVISOR: usize = 8;
 const PRESENCE_BYTES_MAX: usize = 32 << 20;
-/// The reads of one table or index are widened to all its keys once they take the memory limit divided
-/// by this number.
+/// The reads of one table or index are widened to all its keys once they take the memory limit
+/// divided by this number.
 const RANGES_DIVISOR: usize = 8;
 
 impl Transactions {

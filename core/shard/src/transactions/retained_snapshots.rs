@@ -1,7 +1,7 @@
 //! The snapshots that a transaction at READ COMMITTED reads in more than one statement.
 //!
-//! A statement with user code reads its snapshot in several requests, and its volatile functions run
-//! statements with other snapshots in between:
+//! A statement with user code reads its snapshot in several requests, and its volatile functions
+//! run statements with other snapshots in between:
 //!
 //! ```text
 //!   SELECT a, write(), stable() FROM t     scan t      write()     stable()
@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The active snapshot occupies the transaction's own snapshot and read set, so the rules of a
-//! serializable reader apply to it: it advances while its reads are valid, and stays fixed afterward.
+//! serializable reader apply to it: it advances while its reads are valid, and stays fixed
+//! afterward.
 
 use basalt_base::{SnapshotSlot, Timestamp};
 use basalt_storage::{GcPin, Store};

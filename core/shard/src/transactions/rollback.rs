@@ -44,8 +44,8 @@ impl OpenTransaction {
 
 impl Transactions {
     /// Removes one time slice of the buffered writes that the new attempt in `progress` no longer
-    /// includes, and returns whether more may remain. The next statement, rollback to a savepoint or
-    /// commit completes the rollback.
+    /// includes, and returns whether more may remain. The next statement, rollback to a savepoint
+    /// or commit completes the rollback.
     pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
         let is_due = |open: &&mut Box<OpenTransaction>| {
             (progress.last_statement < open.last || open.has_partial_statement)
@@ -92,8 +92,8 @@ impl Transactions {
         }
     }
 
-    /// Like [`Transactions::rollback_to_savepoint`], but stops after one time slice. Returns whether
-    /// work remains for [`Transactions::continue_rollback`].
+    /// Like [`Transactions::rollback_to_savepoint`], but stops after one time slice. Returns
+    /// whether work remains for [`Transactions::continue_rollback`].
     pub fn begin_rollback(&mut self, progress: TransactionProgress) -> bool {
         let is_unfinished = self.roll_back_slice(progress) || self.release_slice(progress);
         if is_unfinished {
@@ -114,8 +114,9 @@ impl Transactions {
         target.is_some_and(|progress| self.begin_rollback(progress))
     }
 
-    /// Completes the transaction's unfinished rollback, if it has one, in this turn. A statement must
-    /// not begin before that, because it reuses the number under which the remaining locks are held.
+    /// Completes the transaction's unfinished rollback, if it has one, in this turn. A statement
+    /// must not begin before that, because it reuses the number under which the remaining locks are
+    /// held.
     #[inline(always)]
     pub(super) fn complete_rollback(&mut self, id: TransactionId) {
         while self.continue_rollback(id) {}

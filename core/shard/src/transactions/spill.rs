@@ -92,7 +92,8 @@ impl Transactions {
         let open = self.open.get(&id).filter(|open| !open.spill.writes.is_empty());
         let open = open.filter(|open| !open.spill.is_sealed)?;
         let divisor = if self.has_too_many_locks(id, limits) { LOCKED_SPILL_DIVISOR } else { 1 };
-        // A coordinator must know from the number and size of the writes that their commit is large.
+        // A coordinator must know from the number and size of the writes that their commit is
+        // large.
         open.table_to_spill(limits, divisor).filter(|_| self.is_large(id))
     }
 
@@ -119,7 +120,8 @@ impl Transactions {
     }
 
     /// Estimates the bytes by which the writes that the transaction `id` has spilled change the
-    /// tables in memory. Storage that is still being rewritten or has been replaced is not included.
+    /// tables in memory. Storage that is still being rewritten or has been replaced is not
+    /// included.
     pub fn spilled_growth(&self, id: TransactionId) -> i64 {
         let open = self.open.get(&id);
         let Some((open, buffer)) = open.and_then(|open| Some((open, open.writes.built_store()?)))
@@ -172,15 +174,17 @@ impl Transactions {
         self.table_to_spill(id, limits).is_some()
     }
 
-    /// Makes a spill due for every table of which the transaction `id` has spilled only some writes.
+    /// Makes a spill due for every table of which the transaction `id` has spilled only some
+    /// writes.
     pub fn complete_spills(&mut self, id: TransactionId) {
         if let Some(open) = self.open.get_mut(&id) {
             open.spill.is_final = true;
         }
     }
 
-    /// Keeps the writes of the transaction `id` that are in memory from being spilled, even by a spill
-    /// that is in progress. Its commit reads them over many turns, and would miss those that move.
+    /// Keeps the writes of the transaction `id` that are in memory from being spilled, even by a
+    /// spill that is in progress. Its commit reads them over many turns, and would miss those that
+    /// move.
     pub fn seal_writes(&mut self, id: TransactionId) {
         if let Some(open) = self.open.get_mut(&id) {
             open.spill.is_sealed = true;
@@ -195,8 +199,9 @@ impl Transactions {
         }
     }
 
-    /// Returns the running task of the transaction `id` and `false`, or a new one and `true`. Returns
-    /// `None` if the transaction is not open. A task counts as running until its handles are dropped.
+    /// Returns the running task of the transaction `id` and `false`, or a new one and `true`.
+    /// Returns `None` if the transaction is not open. A task counts as running until its handles
+    /// are dropped.
     pub fn spill_task(&mut self, id: TransactionId) -> Option<(Rc<SpillTask>, bool)> {
         let spill = &mut self.open.get_mut(&id)?.spill;
         if let Some(task) = spill.task.upgrade() {
@@ -236,8 +241,8 @@ impl Transactions {
         self.open_for(task).into_iter().for_each(|open| open.spill.task = Weak::new());
     }
 
-    /// Begins the next piece of work for `task`, and returns it with its table. Compactions come first,
-    /// so that they slow down the writes instead of falling behind.
+    /// Begins the next piece of work for `task`, and returns it with its table. Compactions come
+    /// first, so that they slow down the writes instead of falling behind.
     pub fn next_spill_work(
         &mut self,
         task: &Rc<SpillTask>,
@@ -279,7 +284,8 @@ impl Transactions {
         open.memory.release(before.saturating_sub(open.writes.bytes()) as usize);
     }
 
-    /// Releases or escalates the locks that the transaction `id` has for its buffered writes to `table`.
+    /// Releases or escalates the locks that the transaction `id` has for its buffered writes to
+    /// `table`.
     fn unlock_buffered_rows(&mut self, shard: &ShardReplica, id: TransactionId, table: TableId) {
         let Some(open) = self.open.get_mut(&id) else { return };
         // A new child of a removed key is in another table, so only a lock can prevent it.

@@ -35,7 +35,8 @@ pub struct SpillTask {
 }
 
 impl SpillTask {
-    /// Returns whether the current [`Spill`] must be abandoned, because the write buffer has changed.
+    /// Returns whether the current [`Spill`] must be abandoned, because the write buffer has
+    /// changed.
     pub fn is_outdated(&self) -> bool {
         self.is_outdated.get()
     }
@@ -45,7 +46,8 @@ impl SpillTask {
 #[derive(Debug, Default)]
 pub(super) struct SpillState {
     /// The bytes that the writes to each table since it was last spilled take outside that table. A
-    /// transaction is counted only once it has more than a few small writes, or writes to a cold table.
+    /// transaction is counted only once it has more than a few small writes, or writes to a cold
+    /// table.
     pub writes: BTreeMap<TableId, u64>,
     /// The private tables whose rewritten rows are buffered instead of logged at once.
     pub filled: BTreeSet<TableId>,
@@ -58,8 +60,8 @@ pub(super) struct SpillState {
     pub is_sealed: bool,
     /// The tables whose buffered writes are due to be spilled, however few they are.
     pub forced: BTreeSet<TableId>,
-    /// The tables with released locks. Each has a timestamp after which it must not have been written,
-    /// and the number of bucket ownership changes at that time.
+    /// The tables with released locks. Each has a timestamp after which it must not have been
+    /// written, and the number of bucket ownership changes at that time.
     pub unlocked: BTreeMap<TableId, (Timestamp, u64)>,
 }
 

@@ -74,7 +74,8 @@ impl OpenTransaction {
         self.missing_writes.affects(used.map(|table| shard.store.table(table)))
     }
 
-    /// Returns whether the statement of `progress` must read the snapshot of an earlier one, and can.
+    /// Returns whether the statement of `progress` must read the snapshot of an earlier one, and
+    /// can.
     ///
     /// # Errors
     /// SQLSTATE `40001` if that snapshot lacks writes that may have been acknowledged before it.

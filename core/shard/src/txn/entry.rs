@@ -198,8 +198,8 @@ fn read_prepare(r: &mut Reader, receipt: Option<Receipt>) -> CodecResult<ShardEn
     Ok(ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history })
 }
 
-/// An encoder of compressed entries. LZ4 needs a zeroed buffer of the input's size, and allocating one
-/// for each entry can cost as much as the compression.
+/// An encoder of compressed entries. LZ4 needs a zeroed buffer of the input's size, and allocating
+/// one for each entry can cost as much as the compression.
 #[derive(Debug, Default)]
 pub struct Compressor {
     buffer: Vec<u8>,

@@ -1021,8 +1021,8 @@ mod tests {
     }
 
     proptest! {
-            /// Checks that rolling back to a log entry restores the ledger as of that entry, and that
-            /// the ledger survives encoding and decoding.
+            /// Checks that rolling back to a log entry restores the ledger as of that entry, and
+            /// that the ledger survives encoding and decoding.
             #[test]
             fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
                 let mut ledger = Ledger::new(GroupId(1));

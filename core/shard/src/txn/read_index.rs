@@ -186,7 +186,8 @@ impl ReadIndex {
         read.as_deref().is_some_and(is_child) || versions.flatten().any(is_child)
     }
 
-    /// Returns the referencing columns of `table` by which children were searched for, with the keys.
+    /// Returns the referencing columns of `table` by which children were searched for, with the
+    /// keys.
     fn table_searches(&self, table: TableId) -> impl Iterator<Item = (&[ColumnIndex], &RangeSet)> {
         let searches = self.searches.iter().filter(move |((child, _), _)| *child == table);
         searches.map(|((_, columns), keys)| (&columns[..], keys))
@@ -231,7 +232,8 @@ impl ReadIndex {
         }
     }
 
-    /// Widens the ranges of each table or index to all keys if they take more than `bytes_max` bytes.
+    /// Widens the ranges of each table or index to all keys if they take more than `bytes_max`
+    /// bytes.
     pub fn widen_ranges(&mut self, bytes_max: usize) {
         for ranges in self.ranges.values_mut().chain(self.searches.values_mut()) {
             if ranges.bytes() > bytes_max {

@@ -10,8 +10,8 @@
 //!
 //! The validation of a short transaction thus does not depend on the number of concurrent writers.
 //!
-//! The old version of a cold row may be on disk, where validation cannot read it. An index scan of a
-//! cold table therefore also records the primary keys of the rows that it finds.
+//! The old version of a cold row may be on disk, where validation cannot read it. An index scan of
+//! a cold table therefore also records the primary keys of the rows that it finds.
 //!
 //! Each read also has the set of [columns](basalt_plan::ColumnsRead) that it used. An update of its
 //! row is a conflict only if it changes one of them. Some reads only check that a row exists, such
@@ -167,7 +167,8 @@ impl ReadSet {
         self.points.is_empty() && self.index.is_none()
     }
 
-    /// Returns the rows that were looked up, or `None` if there are also ranges or too many lookups.
+    /// Returns the rows that were looked up, or `None` if there are also ranges or too many
+    /// lookups.
     pub fn listed_rows(&self) -> Option<impl Iterator<Item = (TableId, BucketId, &[u8])>> {
         let rows = self.points.iter().map(|read| (read.table, read.bucket, read.key.as_slice()));
         self.index.is_none().then_some(rows)
@@ -199,8 +200,8 @@ impl ReadSet {
         }
     }
 
-    /// Replaces the lookups and ranges of each table or index with a read of all its keys, if they take
-    /// more than `bytes_max` bytes.
+    /// Replaces the lookups and ranges of each table or index with a read of all its keys, if they
+    /// take more than `bytes_max` bytes.
     #[inline]
     pub fn widen_ranges(&mut self, bytes_max: usize) {
         if let Some(index) = &mut self.index {

@@ -17,7 +17,8 @@ const PENDING_MAX: usize = 64;
 #[derive(Default)]
 pub struct FollowerState {
     pub(crate) read_indexes: ReadIndexes,
-    /// The followers that have failed to serve a read, each with the time until which it is avoided.
+    /// The followers that have failed to serve a read, each with the time until which it is
+    /// avoided.
     suspects: BTreeMap<InstanceId, Mono>,
 }
 

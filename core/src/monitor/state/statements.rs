@@ -9,8 +9,8 @@
 //!           └──────────────────── no barrier ───────────────────▲                      and log
 //! ```
 //!
-//! The number of entries and the size of their texts are bounded. As in PostgreSQL, each entry has a
-//! usage that grows with every call and decays with every eviction, which removes the least used.
+//! The number of entries and the size of their texts are bounded. As in PostgreSQL, each entry has
+//! a usage that grows with every call and decays with every eviction, which removes the least used.
 //! Time counts toward the usage too, so that a flood of cheap statements spares a rare, slow one.
 
 use std::cell::{Cell, RefCell};
@@ -81,7 +81,8 @@ pub struct StatementTracker {
     held: VecDeque<(CommitBarrier, Execution)>,
     /// The executions whose replies are sent by the end of the current turn, or were in the last.
     released: Vec<Execution>,
-    /// The end of the last turn that released replies, or its start if the host does not report the end.
+    /// The end of the last turn that released replies, or its start if the host does not report the
+    /// end.
     pub turn_ended: Mono,
     pub log_threshold: ClusterLogThreshold,
     /// The index of the ring's log from which `log_threshold` was read.

@@ -331,7 +331,8 @@ async fn run_read_committed(
     }
 }
 
-/// Runs a locking query at READ COMMITTED on the global snapshot that an earlier query has retained.
+/// Runs a locking query at READ COMMITTED on the global snapshot that an earlier query has
+/// retained.
 ///
 /// # Errors
 /// [`SqlError::statement_outdated`] if a locked row has changed since that snapshot.
@@ -426,8 +427,8 @@ async fn run_until_sent(
     }
 }
 
-/// Returns whether `statement` may try to send its [shares](super::shares) at once. A refusal rolls it
-/// back, which must lose nothing but its own locks and writes.
+/// Returns whether `statement` may try to send its [shares](super::shares) at once. A refusal rolls
+/// it back, which must lose nothing but its own locks and writes.
 fn may_send_at_once(statement: Statement<'_>, transaction: &Transaction) -> bool {
     let side_effects = statement.side_effects;
     // A second attempt reuses only the sequence values that were taken in advance.

@@ -30,7 +30,8 @@ use crate::wait::{self, next_turn};
 /// The time slice cost of skipping a chunk of checks, in rows.
 const CHUNK_ROWS: usize = 256;
 
-/// Adds the `runs` of the current statement of the session `context` to the checks of `transaction`.
+/// Adds the `runs` of the current statement of the session `context` to the checks of
+/// `transaction`.
 ///
 /// # Errors
 /// Fails if memory or temporary space is exhausted.
@@ -108,8 +109,9 @@ pub async fn check_copied(
 }
 
 /// Runs the deferred checks of `transaction` that `is_selected` accepts, reading the parent rows
-/// from the replica sets that own them. Fails with `23503` on a violation. The checks remain pending
-/// afterward, and are skipped once the transaction has changed a table that they were planned for.
+/// from the replica sets that own them. Fails with `23503` on a violation. The checks remain
+/// pending afterward, and are skipped once the transaction has changed a table that they were
+/// planned for.
 pub async fn check_if(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -165,8 +167,8 @@ struct Chunk {
 }
 
 impl DueChecks<'_> {
-    /// Returns the first chunk from the position `start` in which any check is due, or `None` if none
-    /// is left.
+    /// Returns the first chunk from the position `start` in which any check is due, or `None` if
+    /// none is left.
     async fn next_chunk(&self, mut start: usize) -> SqlResult<Option<Chunk>> {
         loop {
             let all = &self.transaction.deferred_checks;

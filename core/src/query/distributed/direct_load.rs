@@ -1,4 +1,5 @@
-//! Direct loads: a `COPY` or a large `INSERT` into a table that is new or truncated in its transaction.
+//! Direct loads: a `COPY` or a large `INSERT` into a table that is new or truncated in its
+//! transaction.
 //!
 //! The `INSERT`, or each batch of the `COPY`, is an ordinary statement until it has succeeded. Its
 //! writes then [fill](crate::txn::remote::fill) the table's private storage instead of the
@@ -58,7 +59,8 @@ pub async fn is_possible(
         && !transaction.has_global_snapshot()
         && owners.with_draft(|draft, _| tables.iter().all(|table| is_private(draft, table)))?;
     if is_possible {
-        // A slot that the ring gets later waits for the installed draft, and starts after its commit.
+        // A slot that the ring gets later waits for the installed draft, and starts after its
+        // commit.
         let deadline = instance.borrow().env.leader_wait_deadline();
         let synced =
             unless_interrupted(interrupt, readiness::sync_with_ring(instance, deadline)).await;

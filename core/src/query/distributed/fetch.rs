@@ -250,7 +250,8 @@ impl RemoteExecutor<'_> {
             let mut requests = cache.error_locks.take();
             // The lock on a value of a local index has no bucket by which to find its replica set.
             requests.retain(|((_, (bucket, _)), _)| !is_pseudo_bucket(*bucket));
-            // The changed rows have the stronger modes, and come before those that they conflict with.
+            // The changed rows have the stronger modes, and come before those that they conflict
+            // with.
             while let Some(mode) = requests.iter().map(|(_, mode)| *mode).max() {
                 let rows = requests.extract_if(.., |request| request.1 == mode).map(|(row, _)| row);
                 let mut rows: Vec<_> = rows.collect();

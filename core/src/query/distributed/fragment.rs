@@ -2,9 +2,9 @@
 //! statement's coordinator.
 //!
 //! A fragment reads at the transaction's local snapshot, in time slices like any statement, and its
-//! reads are added to the transaction's read set. It pulls its inputs from their senders, and leaves
-//! its own rows in streams. A DML fragment only computes its writes, which the leader then holds for
-//! the coordinator's next request.
+//! reads are added to the transaction's read set. It pulls its inputs from their senders, and
+//! leaves its own rows in streams. A DML fragment only computes its writes, which the leader then
+//! holds for the coordinator's next request.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -206,8 +206,8 @@ impl FragmentRunner<'_> {
         }
     }
 
-    /// Waits for the prepared transaction `other` after the fragment has consumed its streams and so
-    /// cannot run again. Validation then tells whether its result stands.
+    /// Waits for the prepared transaction `other` after the fragment has consumed its streams and
+    /// so cannot run again. Validation then tells whether its result stands.
     async fn outwait(self, other: TransactionId, deadline: Mono) -> SqlResult<()> {
         basalt_runtime::sometimes!("fragment: in doubt after consuming its inputs");
         let id = self.progress.id;

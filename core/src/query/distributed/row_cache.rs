@@ -38,7 +38,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const CONSUMED_BYTES_MAX: usize = 1 << 20;
 /// The number of rows by key that a paged query keeps.
 const PAGED_ROWS_MAX: usize = 4 * SLICE_ROWS;
-/// The approximate memory cost in bytes of a kept page, and of each of its rows, apart from their data.
+/// The approximate memory cost in bytes of a kept page, and of each of its rows, apart from their
+/// data.
 const PAGE_OVERHEAD_BYTES: usize = 256;
 const ROW_OVERHEAD_BYTES: usize = size_of::<Bytes>();
 

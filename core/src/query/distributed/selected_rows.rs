@@ -1,8 +1,8 @@
 //! The locks on the rows that a distributed statement has selected.
 //!
 //! Applications avoid deadlocks by locking with `ORDER BY`, so a statement must not wait for a row
-//! while it holds a later one. Consecutive rows are usually on different replica sets, though, and a
-//! round trip for each would be slow. A long sequence is therefore locked optimistically:
+//! while it holds a later one. Consecutive rows are usually on different replica sets, though, and
+//! a round trip for each would be slow. A long sequence is therefore locked optimistically:
 //!
 //! ```text
 //!   try to lock 1 … 1000      one request per replica set; 412 is unavailable
@@ -116,8 +116,8 @@ impl RemoteExecutor<'_> {
         self.lock_all(cache, locators(&rows[blocked..=blocked]), locking).await.map(|()| next)
     }
 
-    /// Releases the locks in `mode` on the rows in `window` of `all`, except those that the statement
-    /// has also selected earlier.
+    /// Releases the locks in `mode` on the rows in `window` of `all`, except those that the
+    /// statement has also selected earlier.
     async fn unlock(
         &self,
         cache: &RemoteRowCache,

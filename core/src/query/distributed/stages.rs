@@ -233,8 +233,8 @@ impl RemoteExecutor<'_> {
     }
 }
 
-/// Fails with SQLSTATE `54000` if a fragment of `bytes` bytes, including its parameters, does not fit
-/// in a message.
+/// Fails with SQLSTATE `54000` if a fragment of `bytes` bytes, including its parameters, does not
+/// fit in a message.
 fn check_size(bytes: usize) -> SqlResult<()> {
     if bytes <= FORWARDED_BYTES_MAX {
         return Ok(());

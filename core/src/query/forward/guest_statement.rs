@@ -350,8 +350,9 @@ impl PendingResponse {
     }
 }
 
-/// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session would.
-/// Returns `Pending`, without side effects, if it needs more than one time slice or must wait.
+/// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session
+/// would. Returns `Pending`, without side effects, if it needs more than one time slice or must
+/// wait.
 pub fn try_execute(
     state: &mut State,
     prepared: &Arc<Prepared>,

@@ -1,5 +1,6 @@
-//! The built-in functions and system views that need the instance, and the context that dispatches a
-//! statement's calls to them. The functions of [sequences](super::sequences) have their own module.
+//! The built-in functions and system views that need the instance, and the context that dispatches
+//! a statement's calls to them. The functions of [sequences](super::sequences) have their own
+//! module.
 
 mod bucket_function;
 pub mod eval_context;

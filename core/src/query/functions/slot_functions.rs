@@ -189,8 +189,8 @@ async fn read_changes(slots: SessionSlots<'_>, name: &str, call: ReadCall) -> Sq
     Ok(Datum::Array(changes.records.into_iter().collect()))
 }
 
-/// Reads the transactions that have committed by now and before `end`, or until `changes` has enough
-/// rows. Returns the position before which all have been read.
+/// Reads the transactions that have committed by now and before `end`, or until `changes` has
+/// enough rows. Returns the position before which all have been read.
 async fn read_until(
     slots: SessionSlots<'_>,
     reader: &mut FeedReader,
@@ -221,7 +221,8 @@ async fn read_until(
 }
 
 impl Changes {
-    /// Decodes an `event` of the transaction at `group`. Fails with `54000` if the rows get too large.
+    /// Decodes an `event` of the transaction at `group`. Fails with `54000` if the rows get too
+    /// large.
     async fn add(
         &mut self,
         slots: SessionSlots<'_>,

@@ -32,8 +32,8 @@ use crate::replicas::Replicas;
 /// The maximum number of uncommitted versions of a row that one statement examines.
 const VERSIONS_MAX: usize = 256;
 
-/// Returns whether the success of `prepared` says nothing about the values of the rows that it finds:
-/// it updates rows by primary key, and neither returns, filters nor constrains them.
+/// Returns whether the success of `prepared` says nothing about the values of the rows that it
+/// finds: it updates rows by primary key, and neither returns, filters nor constrains them.
 fn is_blind(prepared: &Prepared) -> bool {
     let Plan::Update(update) = &prepared.plan else { return false };
     let Physical::Scan(scan) = &update.source else { return false };

@@ -321,7 +321,8 @@ impl State {
             self.replicas.owns_all_of(&outcome.writes),
             "a statement writes to a remote bucket"
         );
-        // The commit checks again, but only this error can be caught by a handler around the statement.
+        // The commit checks again, but only this error can be caught by a handler around the
+        // statement.
         if let Err(error) = self.disk_space.check(&self.env, &self.replicas, &outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));
         }

@@ -1,10 +1,10 @@
 //! The waits of a statement that inserts several rows.
 //!
-//! PostgreSQL inserts one row at a time, so applications avoid deadlocks by sorting their keys. Basalt
-//! locks written rows in the order of their buckets, and would hold later keys while it waits for an
-//! earlier one. Such a statement therefore holds none of its rows while it waits for another writer,
-//! and then runs again. It could starve in that way, so after [`LOCKLESS_WAITS_MAX`] waits it keeps
-//! each lock that it gets.
+//! PostgreSQL inserts one row at a time, so applications avoid deadlocks by sorting their keys.
+//! Basalt locks written rows in the order of their buckets, and would hold later keys while it
+//! waits for an earlier one. Such a statement therefore holds none of its rows while it waits for
+//! another writer, and then runs again. It could starve in that way, so after
+//! [`LOCKLESS_WAITS_MAX`] waits it keeps each lock that it gets.
 
 use basalt_plan::Plan;
 use basalt_plan::procedural::Step;
@@ -15,7 +15,8 @@ use crate::query::statement::Statement;
 const LOCKLESS_WAITS_MAX: u8 = 8;
 
 impl Statement<'_> {
-    /// Returns whether the statement must hold no lock on its `writes` while it waits for one of them.
+    /// Returns whether the statement must hold no lock on its `writes` while it waits for one of
+    /// them.
     #[inline]
     pub fn waits_without_locks(&self, writes: &[RowWrite]) -> bool {
         let inserts = || match &self.prepared.plan {

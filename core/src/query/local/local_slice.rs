@@ -209,7 +209,8 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
     }
 
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
-        // A read starts over after each wait for the disk, and pins all the blocks it has waited for.
+        // A read starts over after each wait for the disk, and pins all the blocks it has waited
+        // for.
         let reads_files = self.with_store(|reader| reader.reads_files(table.id))?;
         let keys_per_read = if reads_files { COLD_KEYS_PER_READ } else { usize::MAX };
         let mut found = Vec::new();

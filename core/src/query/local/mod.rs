@@ -99,8 +99,8 @@ pub fn try_run(
     end_in_turn(state, attempt, advanced)
 }
 
-/// Returns whether [`run`] would begin an attempt at once for `statement`, which another instance has
-/// routed here.
+/// Returns whether [`run`] would begin an attempt at once for `statement`, which another instance
+/// has routed here.
 pub fn may_start_forwarded(state: &State, statement: Statement<'_>) -> bool {
     state.may_start_now(statement)
         && !must_wait_for_catalog(&state.replicas, statement.prepared)

@@ -33,12 +33,12 @@ pub fn is_snapshot_query(prepared: &Prepared) -> bool {
 }
 
 /// Executes a query on this follower against `snapshot`, and sends its result to `sink`. Returns
-/// `None` if this instance is not following, cannot catch up in time, or is too close to its shutdown
-/// for a new transaction.
+/// `None` if this instance is not following, cannot catch up in time, or is too close to its
+/// shutdown for a new transaction.
 ///
 /// # Errors
-/// Besides the query's own errors, a retryable `40001` if the leader is better placed to run it, for
-/// example because prepared transactions keep blocking it.
+/// Besides the query's own errors, a retryable `40001` if the leader is better placed to run it,
+/// for example because prepared transactions keep blocking it.
 pub async fn run(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -175,8 +175,8 @@ impl State {
             && !(self.clients.is_draining && snapshot == QuerySnapshot::NewTransaction)
     }
 
-    /// Tries to execute a query on this follower within the current turn. Returns `Pending`, without
-    /// side effects, if [`run`] must execute it. `instance` is the handle of this state.
+    /// Tries to execute a query on this follower within the current turn. Returns `Pending`,
+    /// without side effects, if [`run`] must execute it. `instance` is the handle of this state.
     pub fn try_run_on_follower(
         &mut self,
         instance: &InstanceHandle,
@@ -260,7 +260,8 @@ impl State {
     /// caught up. The store checks table definitions itself, but not views or privileges.
     fn check_plan(&mut self, statement: Statement<'_>) -> SqlResult<()> {
         let Statement { prepared, context, .. } = statement;
-        // A transaction can have a draft only because of `LOCK TABLE`, and then has its own catalog.
+        // A transaction can have a draft only because of `LOCK TABLE`, and then has its own
+        // catalog.
         if prepared.catalog_version == self.replicas.ring_for(context)?.catalog.version {
             return Ok(());
         }

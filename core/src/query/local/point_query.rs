@@ -80,8 +80,8 @@ impl State {
     }
 
     /// Executes `prepared` outside any transaction, if it is a primary key lookup whose result this
-    /// instance has, and is committed. Otherwise returns `false`, and the caller must discard any row
-    /// that `sink` has received.
+    /// instance has, and is committed. Otherwise returns `false`, and the caller must discard any
+    /// row that `sink` has received.
     pub fn try_committed_point(
         &mut self,
         prepared: &Prepared,

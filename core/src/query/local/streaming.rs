@@ -5,8 +5,8 @@
 //! pinned snapshot, the writes that it has seen are committed, and no other replica set has to
 //! validate the transaction. From then on, an event that would restart the query fails it instead.
 //!
-//! A suspended query holds its snapshot and its memory. If the instance needs either, the query runs
-//! to its end, and its remaining rows wait in a temporary file.
+//! A suspended query holds its snapshot and its memory. If the instance needs either, the query
+//! runs to its end, and its remaining rows wait in a temporary file.
 //!
 //! This module serves the instance that executes the query. Its reader is a session, or [another
 //! instance](crate::query::forward::forwarded_rows). A query over several replica sets has [further

@@ -16,8 +16,8 @@ impl Owners<'_> {
         draft.as_ref().is_some_and(|draft| draft.relations().contains_key(&sequence))
     }
 
-    /// Applies `operation` to a sequence that the transaction has changed and installed, and returns
-    /// the values that were taken or set.
+    /// Applies `operation` to a sequence that the transaction has changed and installed, and
+    /// returns the values that were taken or set.
     pub async fn change_sequence(
         &self,
         sequence: TableId,

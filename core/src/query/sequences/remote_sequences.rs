@@ -245,8 +245,8 @@ async fn call_owner(
     }
 }
 
-/// Sends one request like `request` for all [calls](crate::query::state::sequence_calls) of `nextval`
-/// that wait for its sequence.
+/// Sends one request like `request` for all [calls](crate::query::state::sequence_calls) of
+/// `nextval` that wait for its sequence.
 async fn send_for_all(
     instance: InstanceHandle,
     group: GroupId,

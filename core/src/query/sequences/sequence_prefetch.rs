@@ -1,8 +1,8 @@
 //! Takes the sequence values of an `INSERT … VALUES` before the statement is routed.
 //!
-//! A serial key determines its row's bucket, and its sequence is usually on another replica set. With
-//! the values known in advance, the statement can be forwarded to the owner of its rows like any
-//! other, instead of running as a distributed statement:
+//! A serial key determines its row's bucket, and its sequence is usually on another replica set.
+//! With the values known in advance, the statement can be forwarded to the owner of its rows like
+//! any other, instead of running as a distributed statement:
 //!
 //! ```text
 //!   nextval ──► owner of the sequence        INSERT, with the value ──► owner of the row
@@ -22,8 +22,8 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 
-/// Stores the values for the `nextval` calls that `statement` is certain to make in its side effects.
-/// Does nothing if they would not help to route it.
+/// Stores the values for the `nextval` calls that `statement` is certain to make in its side
+/// effects. Does nothing if they would not help to route it.
 ///
 /// # Errors
 /// The errors of [`remote_sequences::next_values`], or that of `interrupt`.
@@ -52,8 +52,8 @@ pub async fn run(
 }
 
 impl State {
-    /// Returns how often `statement` is certain to call `nextval` on each sequence, or nothing if its
-    /// route does not depend on the values.
+    /// Returns how often `statement` is certain to call `nextval` on each sequence, or nothing if
+    /// its route does not depend on the values.
     fn certain_nextval_calls(&self, statement: Statement<'_>) -> BTreeMap<TableId, usize> {
         let has_draft = statement.context.transaction.as_ref().is_some_and(|own| own.has_draft());
         let is_packed = statement.prepared.access.has_packed_rows;

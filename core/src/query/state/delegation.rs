@@ -1,8 +1,8 @@
 //! The record of the statements that are worth sending to the leader of their rows.
 //!
 //! A statement that runs user code sends each of its parts to the leader that has the rows. If one
-//! replica set has all of them, [delegating](crate::call::routed) the statement to that leader takes
-//! a single round trip instead.
+//! replica set has all of them, [delegating](crate::call::routed) the statement to that leader
+//! takes a single round trip instead.
 //!
 //! The plan does not show what user code will do. It may use no table or several replica sets, or
 //! need its session, in which case the leader sends it back after using up sequence values. A

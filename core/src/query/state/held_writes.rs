@@ -1,8 +1,8 @@
 //! The writes that a DML fragment has computed and not yet buffered in its transaction.
 //!
 //! Buffering a write locks its row. If all replica sets did that at once, two statements could each
-//! win on one of them and deadlock. The replica sets therefore compute their writes in parallel, and
-//! the coordinator then has them applied on one replica set after another.
+//! win on one of them and deadlock. The replica sets therefore compute their writes in parallel,
+//! and the coordinator then has them applied on one replica set after another.
 
 use basalt_base::{SqlResult, TransactionProgress};
 use basalt_exec::{ConstraintLocks, ExecOutcome, Memory, RowOrder};

@@ -42,8 +42,8 @@ impl Statement<'_> {
         reached.all_reads(access).chain(reached.all_writes(access)).collect()
     }
 
-    /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`, or
-    /// move a row that has a pending check.
+    /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`,
+    /// or move a row that has a pending check.
     #[inline(always)]
     pub fn changes_pending_checks(&self) -> bool {
         self.context

@@ -125,8 +125,8 @@ impl SideEffects {
         sequences
     }
 
-    /// Returns the next of the [`SideEffects::sequence_values`] of `sequence` that the current attempt
-    /// has not used, if any.
+    /// Returns the next of the [`SideEffects::sequence_values`] of `sequence` that the current
+    /// attempt has not used, if any.
     pub fn next_prefetched(&self, sequence: TableId) -> Option<i64> {
         let (all, mut current) = (self.sequence_values.borrow(), self.current());
         let used = &mut current.remote_sequences.entry(sequence).or_default().prefetched_used;

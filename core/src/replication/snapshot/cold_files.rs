@@ -1,8 +1,8 @@
 //! The cold files that snapshots refer to.
 //!
 //! A file stays on the disk for as long as a snapshot does that names it, even after compaction has
-//! replaced it or its table was dropped. Ordinary snapshots free such files as the log grows. If they
-//! add up, or the writes stop, new snapshots are taken for that purpose.
+//! replaced it or its table was dropped. Ordinary snapshots free such files as the log grows. If
+//! they add up, or the writes stop, new snapshots are taken for that purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,14 +22,15 @@ use crate::state::{InstanceHandle, State};
 
 /// The time without a flush or compaction after which the instance counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
-/// The share of the live bytes, as a divisor, that obsolete files may take under load and when idle.
+/// The share of the live bytes, as a divisor, that obsolete files may take under load and when
+/// idle.
 const BUSY_GARBAGE_DIVISOR: u64 = 4;
 const IDLE_GARBAGE_DIVISOR: u64 = 32;
 /// Under load, obsolete files may also take this many snapshot intervals.
 const BUSY_GARBAGE_INTERVALS: u64 = 8;
 
-/// Registers the files of the snapshots of `group` that recovery has not loaded, and queues all other
-/// files for removal.
+/// Registers the files of the snapshots of `group` that recovery has not loaded, and queues all
+/// other files for removal.
 pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Result<(), DiskError> {
     let (disk, space) = (instance.borrow().env.disk.clone(), instance.borrow().cold.space.clone());
     if disk.list(COLD_DIR).await?.is_empty() {

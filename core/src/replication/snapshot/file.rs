@@ -162,8 +162,9 @@ async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError
     }
 }
 
-/// Decodes a shard snapshot's `first` chunk. Returns the load that accepts the other chunks, a store
-/// with the snapshot's tables and cold files but no rows in memory, and the rest of the shard's state.
+/// Decodes a shard snapshot's `first` chunk. Returns the load that accepts the other chunks, a
+/// store with the snapshot's tables and cold files but no rows in memory, and the rest of the
+/// shard's state.
 pub fn begin_load(
     first: &Bytes,
     state: &State,

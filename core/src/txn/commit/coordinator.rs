@@ -114,8 +114,8 @@ async fn prepare_and_decide(
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
     let has_to_prepare = !writers.is_empty() || !is_consistent || transaction.has_locked();
     let own = instance.borrow().replicas.own_group();
-    // Global snapshots wait from the primary's prepare until its decision, so the primary of a large
-    // transaction is the writer that prepares last.
+    // Global snapshots wait from the primary's prepare until its decision, so the primary of a
+    // large transaction is the writer that prepares last.
     let primary = match is_large {
         true => writers.last().copied(),
         false => writers
@@ -242,8 +242,8 @@ async fn ask_primary(
                 outcomes::commit(instance, transaction, decision);
                 return Ok(());
             }
-            // After a pause of this instance, an answer can overtake the request's timeout. A primary
-            // that has forgotten a commit in the meantime reports an abort.
+            // After a pause of this instance, an answer can overtake the request's timeout. A
+            // primary that has forgotten a commit in the meantime reports an abort.
             RpcOutcome::Response(ResponseKind::Failed(error))
                 if instance.borrow().env.now.mono <= deadline =>
             {

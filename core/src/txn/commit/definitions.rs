@@ -1,8 +1,8 @@
 //! Validation of the [definitions](basalt_plan::definition_reads) that a serializable transaction
 //! has used.
 //!
-//! Each statement is planned with the newest catalog, so a schema change can come between two of them.
-//! The transaction must then be serialized on one side of that change:
+//! Each statement is planned with the newest catalog, so a schema change can come between two of
+//! them. The transaction must then be serialized on one side of that change:
 //!
 //! | side | condition | checked |
 //! |---|---|---|
@@ -15,8 +15,9 @@
 //! 1. Messages carry a [catalog clock](crate::replicas::catalog_clock::CatalogClock), and a check
 //!    first waits for every version that the instance has heard of. A transaction that has read or
 //!    overwritten a row has therefore seen all changes that the row's earlier users had seen.
-//! 2. A transaction that changes the catalog [holds](crate::ddl::commit) the tables that it has read
-//!    until their leader has applied its change, so rule 1 also covers the rows that it has read.
+//! 2. A transaction that changes the catalog [holds](crate::ddl::commit) the tables that it has
+//!    read until their leader has applied its change, so rule 1 also covers the rows that it has
+//!    read.
 //!
 //! Like rows, definitions are validated after the last writer has prepared. A commit on one replica
 //! set has no such step. It names the version with which it was validated instead, and

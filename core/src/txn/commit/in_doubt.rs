@@ -211,8 +211,8 @@ async fn recall_outcome(
     }
 }
 
-/// Waits until the entries that this leader has proposed so far are committed. Returns `false` if it
-/// stops leading in `term` without knowing that they are.
+/// Waits until the entries that this leader has proposed so far are committed. Returns `false` if
+/// it stops leading in `term` without knowing that they are.
 async fn is_log_committed(instance: &InstanceHandle, term: Term) -> bool {
     if instance.borrow_mut().replicas.leader_state_in(term).is_none() {
         return false;

@@ -15,11 +15,12 @@
 //! A transaction's buffer is read twice, a batch at a time: to check its writes, and to log them. A
 //! copy of all writes would double its memory.
 //!
-//! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
-//! as they are logged. Those to cold tables become *staged* intents, which replicas can flush
+//! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from
+//! disk as they are logged. Those to cold tables become *staged* intents, which replicas can flush
 //! before the decision. Those to tables in memory are *deferred* unless there is ample room for
 //! intents: replicas keep them on disk, and apply them after the decision. The entries also carry
-//! the transaction's [history](crate::txn::history), which is read from its buffer in the same steps.
+//! the transaction's [history](crate::txn::history), which is read from its buffer in the same
+//! steps.
 //!
 //! If the statement is canceled or the leader changes before the decision is logged, the intents
 //! are aborted, either by this leader ([`abort_orphaned_intents`]) or by the next leader's
@@ -263,11 +264,11 @@ impl<'a> LargeCommit<'a> {
         self.write(Vec::new(), Vec::new(), end).await
     }
 
-    /// Appends the writes as intents in batches, and then calls `end` to append the commit or prepare
-    /// entry. Returns that entry's index. The intents are aborted if `end` appends none.
+    /// Appends the writes as intents in batches, and then calls `end` to append the commit or
+    /// prepare entry. Returns that entry's index. The intents are aborted if `end` appends none.
     ///
-    /// An autocommit statement passes its `writes`, at most one per row, and the `orders` of the first
-    /// ones. A transaction passes none, because they are in its buffer.
+    /// An autocommit statement passes its `writes`, at most one per row, and the `orders` of the
+    /// first ones. A transaction passes none, because they are in its buffer.
     pub async fn write(
         mut self,
         writes: Vec<RowWrite>,
@@ -304,7 +305,8 @@ impl<'a> LargeCommit<'a> {
         end(state)
     }
 
-    /// Adds the memory for the intents of `writes` to the demand, and checks the disk space for them.
+    /// Adds the memory for the intents of `writes` to the demand, and checks the disk space for
+    /// them.
     fn add_demand(&mut self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
         self.wanted = self.wanted.plus(Store::memory_for(writes));
         let state = &*self.instance.borrow();
@@ -314,8 +316,8 @@ impl<'a> LargeCommit<'a> {
             .map_err(LargeCommitError::Failed)
     }
 
-    /// Returns up to `limit` of the transaction's writes in memory that follow `last`, which becomes the
-    /// last of them.
+    /// Returns up to `limit` of the transaction's writes in memory that follow `last`, which
+    /// becomes the last of them.
     fn read_buffer(
         &self,
         last: &mut Option<RowWrite>,
@@ -489,8 +491,8 @@ impl<'a> LargeCommit<'a> {
         Ok(())
     }
 
-    /// Hands the spilled writes of the transaction `id` to the replica, so that readers need not wait
-    /// while the deferred ones are applied.
+    /// Hands the spilled writes of the transaction `id` to the replica, so that readers need not
+    /// wait while the deferred ones are applied.
     async fn keep_spilled_writes(&self, id: TransactionId) -> Result<(), LargeCommitError> {
         {
             let state = self.instance.borrow();

@@ -111,8 +111,8 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     FastPathResult::Done(state.commit_locally(progress))
 }
 
-/// Discards the state that this instance and any followers have of a transaction that began here and
-/// has ended.
+/// Discards the state that this instance and any followers have of a transaction that began here
+/// and has ended.
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
     follower_client::close(instance, transaction);
     transaction.leave_shared_snapshot();

@@ -15,8 +15,8 @@
 //! The stamp is the highest timestamp in the votes, so recovery computes the same one. If a vote is
 //! not final, the commit continues with the validation and the primary's decision.
 //!
-//! A transaction whose votes can all be final must not be aborted. A coordinator that has lost a vote
-//! asks the primary, and so does a participant that times out. The primary asks for the other
+//! A transaction whose votes can all be final must not be aborted. A coordinator that has lost a
+//! vote asks the primary, and so does a participant that times out. The primary asks for the other
 //! votes. A participant without one discards its state of the transaction, and so can never prepare
 //! it. One that commits before the primary remembers that until the primary has committed too.
 //!
@@ -99,8 +99,8 @@ pub fn collect_votes(transaction: &Transaction, votes: Vec<(GroupId, RpcOutcome)
     count_votes(votes)
 }
 
-/// Records a participant's vote with its `clock` and its number of `changes`, from which the primary
-/// derives the stamp of `transaction` unless all votes are final.
+/// Records a participant's vote with its `clock` and its number of `changes`, from which the
+/// primary derives the stamp of `transaction` unless all votes are final.
 pub fn observe_vote(transaction: &Transaction, clock: Timestamp, changes: u64) {
     transaction.observe_clock(clock);
     if changes > 0 {

@@ -72,7 +72,8 @@ pub async fn begin(
         let since = overlapping.map(|other| other.since).fold(now, Mono::min);
         let freeze = Freeze { coverage, since, until, has_delayed_writer: false, in_doubt };
         leader.freezes.by_transaction.insert(transaction, freeze);
-        // A freeze that has expired leaves its writers behind. Those that still wait register again.
+        // A freeze that has expired leaves its writers behind. Those that still wait register
+        // again.
         leader.freezes.writers.clear();
         undecided
     };

@@ -83,7 +83,8 @@ pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
     }
 }
 
-/// Waits while a leadership transfer holds back the transaction `id`, or until `interrupt` is raised.
+/// Waits while a leadership transfer holds back the transaction `id`, or until `interrupt` is
+/// raised.
 pub async fn wait_for_successor(
     instance: &InstanceHandle,
     id: TransactionId,

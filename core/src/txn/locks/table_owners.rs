@@ -4,8 +4,8 @@
 //! Both pin the buckets of each replica set that they reach. They are complete once those replica
 //! sets together own every bucket of the table, so no row can escape them by migrating.
 //!
-//! A table in a [home](basalt_cluster::homes) involves only the owners of that home. The other replica
-//! sets learn of its changes from the ring, and need not be available.
+//! A table in a [home](basalt_cluster::homes) involves only the owners of that home. The other
+//! replica sets learn of its changes from the ring, and need not be available.
 
 use basalt_base::TierBuckets;
 use std::collections::{BTreeMap, BTreeSet};
@@ -315,9 +315,9 @@ impl Owners<'_> {
     /// sets, or `None` if it would have to wait and `wait` is `NoWait`.
     ///
     /// Competing locks queue on the first replica set, so they cannot each win a different one. A
-    /// transaction that already uses the table on one replica set may go on to use it on the others,
-    /// as it would under PostgreSQL's single lock. No other transaction can start to use it, so
-    /// the rounds end.
+    /// transaction that already uses the table on one replica set may go on to use it on the
+    /// others, as it would under PostgreSQL's single lock. No other transaction can start to use
+    /// it, so the rounds end.
     async fn acquire(
         &self,
         placement: &Placement,
@@ -353,8 +353,9 @@ impl Owners<'_> {
                     }
                 }
             } else if exempt.is_empty() && groups.len() == all.len() {
-                // A weak lock only keeps out other table locks, for which one replica set is enough.
-                // In a home, that must be a current owner, because other locks reach only those.
+                // A weak lock only keeps out other table locks, for which one replica set is
+                // enough. In a home, that must be a current owner, because other locks reach only
+                // those.
                 let is_weak =
                     mode < TableLockMode::ShareUpdateExclusive && placement.homes.is_empty();
                 let is_ready = statuses.values().all(|status| status.is_ready);
@@ -402,7 +403,8 @@ impl Owners<'_> {
         self.transaction.drop_global_snapshot();
         let mut deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
-            // Earlier participants may serve an older definition of a relation that was rolled back.
+            // Earlier participants may serve an older definition of a relation that was rolled
+            // back.
             let mut groups = self.with_draft(|draft, _| draft.groups.clone())?;
             groups.extend(self.groups(placement));
             groups.extend(

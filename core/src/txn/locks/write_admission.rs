@@ -243,8 +243,8 @@ fn is_resolving(replicas: &Replicas, id: TransactionId) -> bool {
     replicas.current_leader_state().is_some_and(|leader| leader.two_phase.resolving.contains(&id))
 }
 
-/// Sleeps briefly before a delayed writer checks again. The sleep ends with a freeze, and is shorter
-/// while writers are throttled.
+/// Sleeps briefly before a delayed writer checks again. The sleep ends with a freeze, and is
+/// shorter while writers are throttled.
 pub async fn pause(instance: &InstanceHandle) {
     let is_frozen = {
         let state = &mut *instance.borrow_mut();

@@ -134,8 +134,8 @@ async fn send(
 }
 
 /// Asks a follower of each of `groups` to prepare for a copy of the global snapshot that
-/// `transaction` is about to take, if its running statement may use followers. Returns the followers
-/// that are prepared.
+/// `transaction` is about to take, if its running statement may use followers. Returns the
+/// followers that are prepared.
 pub async fn begin_copies(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -158,8 +158,8 @@ pub async fn begin_copies(
     wait::join(groups.iter().copied().map(begin)).await.into_iter().flatten().collect()
 }
 
-/// Has the followers that [`begin_copies`] has `prepared` copy the global snapshot of `transaction`.
-/// A replica set whose follower fails to do so is read on its leader.
+/// Has the followers that [`begin_copies`] has `prepared` copy the global snapshot of
+/// `transaction`. A replica set whose follower fails to do so is read on its leader.
 pub async fn finish_copies(
     instance: &InstanceHandle,
     transaction: &Transaction,

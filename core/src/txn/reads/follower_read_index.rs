@@ -159,8 +159,8 @@ async fn fetch_read_index(instance: InstanceHandle, request: IndexRequest) {
     state.followers.confirm_read_indexes(&state.replicas);
 }
 
-/// Waits until the local state has reached a read index that `freshness` accepts. Returns `false` if
-/// this instance is not following, `deadline` passes or `interrupt` is raised.
+/// Waits until the local state has reached a read index that `freshness` accepts. Returns `false`
+/// if this instance is not following, `deadline` passes or `interrupt` is raised.
 pub async fn catch_up(
     instance: &InstanceHandle,
     freshness: Freshness,
@@ -199,8 +199,8 @@ pub async fn catch_up_strictly(instance: &InstanceHandle, interrupt: &Interrupt)
     catch_up(instance, freshness, deadline, interrupt).await
 }
 
-/// Waits until this follower has applied every catalog version that it has heard of. Returns `false`
-/// if that takes longer than a read waits for a follower, or `interrupt` is raised.
+/// Waits until this follower has applied every catalog version that it has heard of. Returns
+/// `false` if that takes longer than a read waits for a follower, or `interrupt` is raised.
 pub async fn catch_up_with_catalog(instance: &InstanceHandle, interrupt: &Interrupt) -> bool {
     if !instance.borrow().replicas.is_catalog_behind() {
         return true;

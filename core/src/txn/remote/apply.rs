@@ -1,7 +1,7 @@
 //! The locks and writes that a distributed statement sends to a replica set's leader.
 //!
-//! The leader takes the locks of a [batch](super::apply_batches) and buffers its writes in one turn.
-//! The request's [`OnLockConflict`] determines what happens if a lock is not free.
+//! The leader takes the locks of a [batch](super::apply_batches) and buffers its writes in one
+//! turn. The request's [`OnLockConflict`] determines what happens if a lock is not free.
 
 use std::collections::BTreeSet;
 

@@ -6,8 +6,8 @@
 //!   COPY ── write set ─┼─► sorted blocks ─► the owners of their buckets ─► log ─► trees
 //!   restore ───────────┘
 //! ```
-//! The rows are logged and stored at once, without locks, a write buffer or intents. The commit only
-//! changes the catalog, and a rollback drops the storage.
+//! The rows are logged and stored at once, without locks, a write buffer or intents. The commit
+//! only changes the catalog, and a rollback drops the storage.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,12 @@ use crate::replicas::bucket_map::BucketMap;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
-/// Stores `block`, which must be in bucket and key order and fit in a log entry, on the replica sets
-/// that own its rows. Each call needs a new attempt of the transaction.
+/// Stores `block`, which must be in bucket and key order and fit in a log entry, on the replica
+/// sets that own its rows. Each call needs a new attempt of the transaction.
 ///
 /// # Errors
-/// `23505` if a key is not new, `53200` if the rows do not fit in memory, or as [`Owners::complete`].
+/// `23505` if a key is not new, `53200` if the rows do not fit in memory, or as
+/// [`Owners::complete`].
 pub async fn fill(owners: Owners<'_>, block: WriteBlock) -> SqlResult<()> {
     // A replica set may buffer the rows until the commit.
     owners.transaction.count_written(block.len(), block.size());

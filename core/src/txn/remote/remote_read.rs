@@ -141,8 +141,8 @@ enum LookupOutcome {
 }
 
 impl State {
-    /// Executes `lookups` in order. If one needs the disk, returns the results so far only if there are
-    /// any and the caller is not `is_patient`.
+    /// Executes `lookups` in order. If one needs the disk, returns the results so far only if there
+    /// are any and the caller is not `is_patient`.
     fn execute_lookups(
         &mut self,
         progress: TransactionProgress,

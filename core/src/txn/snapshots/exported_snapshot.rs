@@ -1,9 +1,9 @@
 //! Snapshots that transactions on different instances share, through `pg_export_snapshot()` and
 //! `SET TRANSACTION SNAPSHOT`.
 //!
-//! The exporter [takes](super::pending_snapshot) a global snapshot. An importer then asks the leader
-//! of every replica set to pin it at the exporter's timestamp there. This needs no freeze, because
-//! the exporter's pins still protect the row versions and keep the buckets in place.
+//! The exporter [takes](super::pending_snapshot) a global snapshot. An importer then asks the
+//! leader of every replica set to pin it at the exporter's timestamp there. This needs no freeze,
+//! because the exporter's pins still protect the row versions and keep the buckets in place.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_session::{SharedSnapshot, Transaction};

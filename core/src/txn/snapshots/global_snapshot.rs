@@ -40,8 +40,8 @@
 //! lasts until the freeze expires.
 //!
 //! Holding back the decisions instead would not be serializable. A transaction takes its place in
-//! the serial order when its last participant prepares, and once its reads are validated, others can
-//! overwrite them. A snapshot that has such a later write must also have the transaction.
+//! the serial order when its last participant prepares, and once its reads are validated, others
+//! can overwrite them. A snapshot that has such a later write must also have the transaction.
 //!
 //! A replica set that is left out may still be deciding or voting on transactions. The others
 //! therefore prepare none with it during the freeze, and the snapshot fails if one that they have

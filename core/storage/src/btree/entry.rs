@@ -127,8 +127,8 @@ impl EntryHeader {
 }
 
 /// Appends a version's timestamp and log index to `out` as varint deltas from `first`, the leaf's
-/// base timestamp and log index. An intent (provisional row) has no timestamp, so only its log index
-/// is encoded.
+/// base timestamp and log index. An intent (provisional row) has no timestamp, so only its log
+/// index is encoded.
 #[inline]
 fn encode_deltas(version: VersionRef<'_>, first: AsOf, out: &mut Varints) {
     if !version.is_intent() {

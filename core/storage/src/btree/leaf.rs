@@ -229,7 +229,8 @@ impl Leaf {
             Ordering::Equal => {}
         }
         let head = abbreviated_key(rest.into());
-        // The slots are in descending key order, so those before the result are not less than `key`.
+        // The slots are in descending key order, so those before the result are not less than
+        // `key`.
         let slots = self.slots();
         let not_less = slots.partition_point(|slot| u32::from_le_bytes(*slot) >> HEAD_BITS >= head);
         let has_head = |slot: &[u8; SLOT]| u32::from_le_bytes(*slot) >> HEAD_BITS == head;

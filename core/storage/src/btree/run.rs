@@ -115,8 +115,8 @@ impl PackedTree {
         }
         merged.extend(stored);
         self.len = self.len + merged.len() - before;
-        // As with single keys, only inserts split a full leaf, so that an update of all rows does not
-        // leave a tiny leaf after each full one.
+        // As with single keys, only inserts split a full leaf, so that an update of all rows does
+        // not leave a tiny leaf after each full one.
         let size_max = if merged.len() > before { LEAF_BYTES } else { LEAF_BYTES_MAX };
         self.add_leaves(first.clone(), &merged, size_max);
         if merged.is_empty() && first.as_slice().is_empty() {

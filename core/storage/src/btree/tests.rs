@@ -30,7 +30,8 @@ enum Step {
     Load(u16, u32, usize),
     /// Bulk-loads entries after all existing keys: (count, approximate row size in bytes).
     Append(usize, usize),
-    /// Changes these keys and a range of adjacent ones as one run: (keys, first key, count, change).
+    /// Changes these keys and a range of adjacent ones as one run: (keys, first key, count,
+    /// change).
     Run(Vec<Vec<u8>>, u16, u16, (u8, OwnedRecord)),
     Remove(Vec<u8>),
     RemoveRange(Vec<u8>, usize),
@@ -144,7 +145,8 @@ impl TreeAndModel {
         }
     }
 
-    /// Applies the change number `kind` to all `keys`, or different changes if there is no such number.
+    /// Applies the change number `kind` to all `keys`, or different changes if there is no such
+    /// number.
     fn change_run(&mut self, keys: &[&[u8]], kind: u8, put: &OwnedRecord) {
         let TreeAndModel { tree, model } = self;
         tree.change_run(keys, &mut |at, found| {

@@ -1,7 +1,7 @@
 //! The rules by which a cold table's write buffer gains and loses row versions.
 //!
-//! A key's oldest versions may be in the files as well. The version that is visible at the last flush
-//! equals the row in the files, and is the only one of them worth keeping.
+//! A key's oldest versions may be in the files as well. The version that is visible at the last
+//! flush equals the row in the files, and is the only one of them worth keeping.
 
 use basalt_base::{BucketId, LogIndex, Timestamp};
 use basalt_lsm::Access;
@@ -59,7 +59,8 @@ impl Table {
         self.evict_unless(bucket, key, |version| has_newer && version.rank() >= on_disk);
     }
 
-    /// Frees the versions of `key` that `is_needed` rejects, and then its bucket's tree if it is empty.
+    /// Frees the versions of `key` that `is_needed` rejects, and then its bucket's tree if it is
+    /// empty.
     pub(super) fn evict_unless(
         &mut self,
         bucket: BucketId,

@@ -25,7 +25,8 @@ pub(super) fn split_row_key(key: &[u8]) -> (BucketId, &[u8]) {
     (TreeKind::Rows.bucket_of(key, &[]), key.get(BUCKET_BYTES..).unwrap_or_default())
 }
 
-/// The value of an index entry: the row's bucket and the length of its primary key, both big-endian.
+/// The value of an index entry: the row's bucket and the length of its primary key, both
+/// big-endian.
 pub(super) type IndexValue = [u8; 4];
 
 pub(super) fn index_value(bucket: BucketId, primary_key: &[u8]) -> IndexValue {
@@ -39,8 +40,9 @@ pub(super) fn indexed_row<'k>(index_key: &'k [u8], value: &[u8]) -> (BucketId, &
     (TreeKind::Index.bucket_of(&[], value), &index_key[index_key.len().saturating_sub(len)..])
 }
 
-/// The identity of a table's files or of an index, by which background work finds it again. IDs do not suffice,
-/// because they are reused after a truncation, a rewrite or the installation of a snapshot.
+/// The identity of a table's files or of an index, by which background work finds it again. IDs do
+/// not suffice, because they are reused after a truncation, a rewrite or the installation of a
+/// snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Identity(Rc<()>);
 
@@ -99,8 +101,8 @@ pub(super) struct TableFiles {
     /// The timestamp of the newest version that was flushed. The files are valid for readers from
     /// this timestamp on.
     pub newest_flushed: Timestamp,
-    /// The log index of the last commit of staged intents. Until a flush reaches it, the write buffer
-    /// has the rest of that transaction.
+    /// The log index of the last commit of staged intents. Until a flush reaches it, the write
+    /// buffer has the rest of that transaction.
     pub complete_at: LogIndex,
 }
 

@@ -66,8 +66,8 @@ impl IndexChanges {
         }
     }
 
-    /// Writes up to `budget` entries of the first incomplete run of `all`, and returns whether there
-    /// was none.
+    /// Writes up to `budget` entries of the first incomplete run of `all`, and returns whether
+    /// there was none.
     pub async fn write_next(
         all: &mut [IndexChanges],
         space: &FileSpace,
@@ -79,8 +79,8 @@ impl IndexChanges {
         }
     }
 
-    /// Writes up to `budget` entries, and returns whether the run is complete. Of equal entries, which
-    /// the versions of a spilled row can have, only one is written.
+    /// Writes up to `budget` entries, and returns whether the run is complete. Of equal entries,
+    /// which the versions of a spilled row can have, only one is written.
     pub async fn write(&mut self, space: &FileSpace, budget: usize) -> Result<bool, LsmError> {
         let Some(writer) = &mut self.writer else { return Ok(true) };
         let (mut count, mut is_done) = (0, false);
@@ -317,13 +317,14 @@ impl Flush {
         Ok(())
     }
 
-    /// Writes up to `budget` index entries after the last rows, and returns whether all are written.
+    /// Writes up to `budget` index entries after the last rows, and returns whether all are
+    /// written.
     pub async fn write_indexes(&mut self, budget: usize) -> Result<bool, LsmError> {
         IndexChanges::write_next(&mut self.indexes, &self.space, budget).await
     }
 
-    /// Makes the new files part of the table. Returns the eviction that must follow, or `None` if the
-    /// table no longer exists.
+    /// Makes the new files part of the table. Returns the eviction that must follow, or `None` if
+    /// the table no longer exists.
     pub fn install(self, store: &mut Store) -> Option<Eviction> {
         let readers: Vec<Timestamp> = store.reader_timestamps().collect();
         self.find_table(store)?;
@@ -366,8 +367,8 @@ fn unflushed_version(
     (!flushed.includes(written)).then_some((version.row, written.ts))
 }
 
-/// Returns the row of the intent in `chain`, if it was logged after `after` and not after `last`. An
-/// intent has no timestamp, so it comes with 0.
+/// Returns the row of the intent in `chain`, if it was logged after `after` and not after `last`.
+/// An intent has no timestamp, so it comes with 0.
 fn unflushed_intent(
     chain: VersionChain<'_>,
     after: LogIndex,
@@ -388,8 +389,8 @@ pub struct Eviction {
 }
 
 impl Eviction {
-    /// Examines up to `budget` more keys, and returns whether that was the last of them. Must not be
-    /// called while [`Store::is_eviction_blocked`].
+    /// Examines up to `budget` more keys, and returns whether that was the last of them. Must not
+    /// be called while [`Store::is_eviction_blocked`].
     pub fn advance(&mut self, store: &mut Store, budget: usize) -> bool {
         let Some(table) = &self.table else { return store.evict_flushed_intents(budget) };
         let Some((table, cold)) = store.find_cold(table) else { return true };

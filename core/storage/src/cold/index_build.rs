@@ -1,8 +1,8 @@
 //! Builds a new index over the rows in a cold table's files.
 //!
 //! Each step reads the next rows in key order, sorts their entries in memory and adds them to the
-//! index as a run, which compaction merges like any other. Flushes run between the steps, and maintain
-//! the index for the rows that the build has passed.
+//! index as a run, which compaction merges like any other. Flushes run between the steps, and
+//! maintain the index for the rows that the build has passed.
 //!
 //! Every replica builds its own copy. The progress is part of a snapshot, so a build delays neither
 //! snapshots nor the log, and continues after a restart. A read of an incomplete index waits.

@@ -114,8 +114,8 @@ impl Store {
         })
     }
 
-    /// Returns the most urgent of the compactions that `plan` proposes for the trees, among those that
-    /// read no damaged file and at most `max_bytes`.
+    /// Returns the most urgent of the compactions that `plan` proposes for the trees, among those
+    /// that read no damaged file and at most `max_bytes`.
     pub fn plan_cold_compaction(
         &self,
         plan: &dyn Fn(&Tree) -> Option<Compaction>,
@@ -135,7 +135,8 @@ impl Store {
     }
 
     /// Releases the earlier states of cold tables that no reader needs anymore. The state as of
-    /// `applied_at` stays, because a leader can commit staged intents before it has applied their entries.
+    /// `applied_at` stays, because a leader can commit staged intents before it has applied their
+    /// entries.
     pub fn release_retained_files(&mut self, applied_at: Timestamp) {
         if self.retained_states() > 0 {
             let readers: Vec<Timestamp> = self.reader_timestamps().chain([applied_at]).collect();

@@ -16,22 +16,23 @@
 //! replaces. If that row is cached, it is copied to the buffer as the key's oldest version, which
 //! spares validation and the next flush a disk read.
 //!
-//! **A [`Flush`]** writes the state as of a *horizon*, which is committed and not after the snapshot
-//! of any reader, so the new files are valid for all of them. It compares each row with the one that
-//! it replaces to derive the changes of the indexes, and then evicts the flushed versions.
+//! **A [`Flush`]** writes the state as of a *horizon*, which is committed and not after the
+//! snapshot of any reader, so the new files are valid for all of them. It compares each row with
+//! the one that it replaces to derive the changes of the indexes, and then evicts the flushed
+//! versions.
 //!
 //! **A long-running reader** would hold back the horizon until the buffer is full. The flush stops
-//! exactly at its snapshot first, so the resulting files *are* that snapshot. When later flushes pass
-//! it, the reader keeps those files, which costs disk space instead of memory. The versions that
-//! validation would compare are then gone, so its reads of the table count as outdated.
+//! exactly at its snapshot first, so the resulting files *are* that snapshot. When later flushes
+//! pass it, the reader keeps those files, which costs disk space instead of memory. The versions
+//! that validation would compare are then gone, so its reads of the table count as outdated.
 //!
 //! **A transaction that is larger than memory** has its buffered writes [spilled](Spill) to private
 //! files on the leader. Its commit logs them as intents, which replicas flush to a copy of the
 //! table's files that the `staging` module keeps invisible until the decision.
 //!
-//! **Recovery** needs no log or manifest file of its own. A Raft snapshot holds the manifests of the
-//! trees and the buffered rows, and keeps its files from being removed. The flushes and compactions
-//! after the snapshot are simply repeated.
+//! **Recovery** needs no log or manifest file of its own. A Raft snapshot holds the manifests of
+//! the trees and the buffered rows, and keeps its files from being removed. The flushes and
+//! compactions after the snapshot are simply repeated.
 
 mod buffer;
 mod files;

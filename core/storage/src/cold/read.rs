@@ -23,7 +23,8 @@ const INDEX_LOOKAHEAD: usize = 24;
 
 /// The cost of fetching the row of an index entry from disk, in sequentially scanned rows.
 const SCANNED_ROWS_PER_FETCH: u64 = 25;
-/// The fewest index entries for which a scan of the table is considered. Smaller estimates are imprecise.
+/// The fewest index entries for which a scan of the table is considered. Smaller estimates are
+/// imprecise.
 const UNSELECTIVE_ENTRIES_MIN: u64 = 2_000;
 
 /// The blocks that must be read from disk before a read can continue.
@@ -155,7 +156,8 @@ impl ColdEntry {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScanPlan {
     pub is_backward: bool,
-    /// The number of blocks to read at once. With more than one, they are not expected to be reused.
+    /// The number of blocks to read at once. With more than one, they are not expected to be
+    /// reused.
     pub read_ahead: usize,
     /// Whether the caller continues with all rows of the following buckets, which is then where
     /// reading ahead continues too.
@@ -165,8 +167,8 @@ pub struct ScanPlan {
 }
 
 impl ScanPlan {
-    /// Returns the options for scanning `range` of the keys that begin with `prefix`, for a reader with
-    /// the purpose `access`.
+    /// Returns the options for scanning `range` of the keys that begin with `prefix`, for a reader
+    /// with the purpose `access`.
     pub(super) fn options(self, prefix: &[u8], range: KeyRange<'_>, access: Access) -> ScanOptions {
         let start = match range.0 {
             Bound::Included(key) => [prefix, key].concat(),
@@ -352,8 +354,8 @@ impl<'a> ColdReader<'a> {
         RowScan { bucket, buffered: buffered.peekable(), cursor, is_backward: plan.is_backward }
     }
 
-    /// Returns whether `range` of the index `id` has so many entries that scanning the whole table is
-    /// cheaper than fetching their rows one by one. Only the files are considered.
+    /// Returns whether `range` of the index `id` has so many entries that scanning the whole table
+    /// is cheaper than fetching their rows one by one. Only the files are considered.
     pub fn is_unselective(self, id: IndexId, range: KeyRange<'_>) -> Result<bool, ColdWait> {
         let index = self.files.index(id);
         let Some(index) = index.filter(|of| of.def.is_tree() && of.unbuilt_from.is_none()) else {
@@ -389,8 +391,9 @@ impl<'a> ColdReader<'a> {
         Ok(buffered.into_iter().chain([PostingSource::Files(tree)]).collect())
     }
 
-    /// Scans a range of a secondary index. Entries that do not match a visible row are included, and
-    /// so are those that `is_wanted` rejects by their bucket and primary key, without their rows.
+    /// Scans a range of a secondary index. Entries that do not match a visible row are included,
+    /// and so are those that `is_wanted` rejects by their bucket and primary key, without their
+    /// rows.
     pub fn index_scan<F: Fn(BucketId, &[u8]) -> bool + 'a>(
         self,
         id: IndexId,

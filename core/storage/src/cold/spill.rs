@@ -78,7 +78,8 @@ impl SpilledWrites {
 }
 
 impl Store {
-    /// Returns the next compaction or index build step that the spilled writes need, with its table.
+    /// Returns the next compaction or index build step that the spilled writes need, with its
+    /// table.
     pub fn plan_spill_maintenance(&self, space: &FileSpace) -> Option<(TableId, SpillWork)> {
         self.tables.iter().find_map(|(id, table)| {
             let spilled = table.spilled.as_deref()?;
@@ -91,7 +92,8 @@ impl Store {
         })
     }
 
-    /// Starts spilling the buffered writes to the table `id`. Returns `None` if there is no such table.
+    /// Starts spilling the buffered writes to the table `id`. Returns `None` if there is no such
+    /// table.
     pub fn begin_spill(&self, id: TableId, space: &FileSpace) -> Option<SpillWork> {
         let table = self.tables.get(&id)?;
         let mut result = match &table.spilled {
@@ -147,9 +149,10 @@ impl Spill {
         Some(Spill::new(space, table.def().id, result, Source::Spilled { rows, rest }, indexes))
     }
 
-    /// Examines up to `budget` more rows of the write buffer `store` or of its files, and returns whether
-    /// that was the last of them. A step of an index build also ends when its entries take `bytes_max`.
-    /// The caller must then call [`Spill::write_rows`]. `replica` has the committed rows.
+    /// Examines up to `budget` more rows of the write buffer `store` or of its files, and returns
+    /// whether that was the last of them. A step of an index build also ends when its entries take
+    /// `bytes_max`. The caller must then call [`Spill::write_rows`]. `replica` has the committed
+    /// rows.
     ///
     /// # Errors
     /// The next rows are on disk. Pass the loaded blocks to [`Spill::hold`].
@@ -257,7 +260,8 @@ impl Spill {
         Ok(())
     }
 
-    /// Writes up to `budget` index entries after the last rows, and returns whether all are written.
+    /// Writes up to `budget` index entries after the last rows, and returns whether all are
+    /// written.
     pub async fn write_indexes(&mut self, budget: usize) -> Result<bool, LsmError> {
         IndexChanges::write_next(&mut self.indexes, &self.space, budget).await
     }

@@ -1,7 +1,7 @@
 //! The writes of an open transaction to a table that have been [spilled](super::Spill) to disk.
 //!
-//! They are LSM trees that only the leader has, and that end with the transaction. Reads consult the
-//! transaction's buffer, then these trees, and then the table.
+//! They are LSM trees that only the leader has, and that end with the transaction. Reads consult
+//! the transaction's buffer, then these trees, and then the table.
 //!
 //! The transaction can roll back to any statement, so the trees keep every version of a row:
 //!
@@ -9,9 +9,9 @@
 //!   rows       bucket, primary key, !spill number, !position → the row, or nothing for a delete
 //!   an index   columns, primary key → bucket                   one entry for each version
 //! ```
-//! The position is the version's pseudo log index in the buffer. A rollback writes nothing, and only
-//! lowers the highest valid position of each spill. The spill number tells the rolled-back versions
-//! from later ones that reuse their positions.
+//! The position is the version's pseudo log index in the buffer. A rollback writes nothing, and
+//! only lowers the highest valid position of each spill. The spill number tells the rolled-back
+//! versions from later ones that reuse their positions.
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -66,8 +66,8 @@ type SpilledRow = Option<Bytes>;
 /// One step of a scan.
 type Scanned = Result<ColdEntry, ColdWait>;
 
-/// Returns the key of a row without its version. Zero bytes are escaped and the key is terminated, so
-/// that the version does not affect the order of keys.
+/// Returns the key of a row without its version. Zero bytes are escaped and the key is terminated,
+/// so that the version does not affect the order of keys.
 pub(super) fn unversioned_key(bucket: BucketId, key: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 4 + VERSION_BYTES);
     encoded.extend(bucket.0.to_be_bytes());
@@ -238,7 +238,8 @@ impl SpilledWrites {
 }
 
 impl Store {
-    /// Returns the spilled writes to `table`, if this is the write buffer of a transaction with any.
+    /// Returns the spilled writes to `table`, if this is the write buffer of a transaction with
+    /// any.
     #[inline]
     pub fn spilled_writes(&self, table: TableId) -> Option<&SpilledWrites> {
         self.tables.get(&table)?.spilled.as_deref()
@@ -282,8 +283,8 @@ impl Store {
         }
     }
 
-    /// Overlays the spilled writes to `table`, if any, on `stored`, which is a scan of the primary key
-    /// `range` in `bucket`.
+    /// Overlays the spilled writes to `table`, if any, on `stored`, which is a scan of the primary
+    /// key `range` in `bucket`.
     pub fn with_spilled_rows<'a, I: Iterator<Item = Scanned> + 'a>(
         &'a self,
         OwnVersion { table, ts }: OwnVersion,
@@ -323,8 +324,9 @@ impl Store {
         Ok(Some(&files.ok_or_else(ColdWait::for_index)?.tree))
     }
 
-    /// Overlays the spilled writes to `table`, if any, on `stored`, which is a scan of `range` of the
-    /// index `id`. Spilled rows that `is_wanted` rejects by their bucket and primary key are omitted.
+    /// Overlays the spilled writes to `table`, if any, on `stored`, which is a scan of `range` of
+    /// the index `id`. Spilled rows that `is_wanted` rejects by their bucket and primary key are
+    /// omitted.
     ///
     /// # Errors
     /// The index does not cover the spilled writes yet.

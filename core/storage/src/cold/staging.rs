@@ -9,8 +9,9 @@
 //! ```
 //!
 //! The copy is made once the files have all committed writes. It cannot miss later ones, because no
-//! other transaction writes to a table with intents, and the leader accepts no migrated rows for it.
-//! Only intents from committed log entries are flushed, so a leader change never has to undo a flush.
+//! other transaction writes to a table with intents, and the leader accepts no migrated rows for
+//! it. Only intents from committed log entries are flushed, so a leader change never has to undo a
+//! flush.
 //!
 //! Each replica decides by itself how much to flush. The intents that are left in its buffer are
 //! resolved as usual, and the next flush completes the transaction in the files.
@@ -30,8 +31,8 @@ impl ColdTable {
         self.staging.as_ref().filter(|staging| staging.flushed > LogIndex(0))?.files.as_ref()
     }
 
-    /// Copies the files for the staged intents, unless they lack a committed write. `applied` is the
-    /// position of the last applied entry, and `newest_write` that of the table.
+    /// Copies the files for the staged intents, unless they lack a committed write. `applied` is
+    /// the position of the last applied entry, and `newest_write` that of the table.
     pub(super) fn try_copy_files(&mut self, applied: AsOf, newest_write: Timestamp) {
         let files = &self.files;
         // The newest write may have been rolled back, in which case no flush would reach it.
@@ -47,8 +48,8 @@ impl ColdTable {
         }
     }
 
-    /// Ends the staging, and makes the flushed intents part of the table if `commit` is set. Returns
-    /// whether that changed the files.
+    /// Ends the staging, and makes the flushed intents part of the table if `commit` is set.
+    /// Returns whether that changed the files.
     fn end_staging(&mut self, commit: Option<AsOf>) -> bool {
         let Some(Staging { flushed, files: Some(mut staged), .. }) = self.staging.take() else {
             return false;
@@ -103,8 +104,8 @@ impl Store {
         })
     }
 
-    /// Frees up to `budget` flushed intents, and returns whether that was the last of them. Must not
-    /// be called while [`Store::is_eviction_blocked`].
+    /// Frees up to `budget` flushed intents, and returns whether that was the last of them. Must
+    /// not be called while [`Store::is_eviction_blocked`].
     pub fn evict_flushed_intents(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let is_flushed = self.has_flushed_intents();
@@ -133,8 +134,9 @@ impl Store {
         }
     }
 
-    /// Resolves `intent` if the files already have it, and returns whether they do. It keeps its log
-    /// index instead of getting that of `commit`, so that the next flush recognizes it as flushed.
+    /// Resolves `intent` if the files already have it, and returns whether they do. It keeps its
+    /// log index instead of getting that of `commit`, so that the next flush recognizes it as
+    /// flushed.
     pub(crate) fn resolve_flushed_intent(&mut self, intent: &WrittenKey, commit: AsOf) -> bool {
         let WrittenKey { table, bucket, log_index, ref key, .. } = *intent;
         let cold = self.tables.get(&table).and_then(|table| table.cold.as_deref());

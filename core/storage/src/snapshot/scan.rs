@@ -6,7 +6,8 @@
 //! another table by a rewrite.
 //!
 //! A cold table contributes only the writes that are not in its files as of the start of the scan.
-//! Intents and cold tables come first, because flushed rows cannot be evicted until they have been read.
+//! Intents and cold tables come first, because flushed rows cannot be evicted until they have been
+//! read.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -2,8 +2,8 @@
 //!
 //! No other transaction reads such a table, and it is dropped unless its transaction commits. Its
 //! rows therefore need no intents, and their keys join no queue for read validation. They arrive in
-//! sorted [blocks](WriteBlock), which are merged into the trees one leaf at a time. A leader that must
-//! roll an entry back finds its keys in the block.
+//! sorted [blocks](WriteBlock), which are merged into the trees one leaf at a time. A leader that
+//! must roll an entry back finds its keys in the block.
 
 use std::ops::Bound;
 
@@ -67,8 +67,8 @@ impl Store {
         true
     }
 
-    /// Returns the position of a write whose key is that of the previous write, or is already in its
-    /// table. Only tables in memory are searched.
+    /// Returns the position of a write whose key is that of the previous write, or is already in
+    /// its table. Only tables in memory are searched.
     pub fn find_duplicate(&self, writes: &[BlockWrite<'_>]) -> Option<usize> {
         let mut start = 0;
         for run in runs_of(writes) {

@@ -173,7 +173,8 @@ impl Store {
         }
     }
 
-    /// Frees the versions of the keys in a sorted `run` that no reader at or after `horizon` can see.
+    /// Frees the versions of the keys in a sorted `run` that no reader at or after `horizon` can
+    /// see.
     #[inline(always)]
     fn collect(&mut self, run: &[WrittenKey], horizon: AsOf) {
         let Some(&WrittenKey { table, bucket, .. }) = run.first() else { return };
@@ -202,8 +203,8 @@ impl Store {
         cold.is_some_and(|cold| cold.flushed().ts >= at)
     }
 
-    /// Pops the next key of a large transaction that committed at or before `horizon`, or whose rows
-    /// have all been flushed.
+    /// Pops the next key of a large transaction that committed at or before `horizon`, or whose
+    /// rows have all been flushed.
     fn next_of_large_write(&mut self, horizon: AsOf) -> Option<WrittenKey> {
         loop {
             let candidates = if self.has_cold_tables() { usize::MAX } else { 1 };

@@ -152,8 +152,8 @@ impl Store {
         })
     }
 
-    /// Returns the keys that a row would have in an index, which are none if the index does not exist
-    /// or excludes the row.
+    /// Returns the keys that a row would have in an index, which are none if the index does not
+    /// exist or excludes the row.
     pub fn index_keys(
         &self,
         table: TableId,

@@ -13,8 +13,8 @@ use crate::table::Table;
 use crate::version::{AsOf, VersionRef};
 
 impl Table {
-    /// Inserts a version at the position `written` for each write of the nonempty `run`. Returns for
-    /// each whether its key will need garbage collection.
+    /// Inserts a version at the position `written` for each write of the nonempty `run`. Returns
+    /// for each whether its key will need garbage collection.
     pub(crate) fn put_writes(&mut self, written: AsOf, run: &[RowWrite]) -> Vec<bool> {
         let AsOf { ts, log_index } = written;
         if let [write] = run {

@@ -38,8 +38,8 @@ impl Store {
         table.index(index).map_or(0, |index| index.bytes()) + on_disk
     }
 
-    /// Returns the number of keys in a table, including uncollected tombstones. For a cold table, it
-    /// is an upper bound.
+    /// Returns the number of keys in a table, including uncollected tombstones. For a cold table,
+    /// it is an upper bound.
     pub fn table_keys(&self, table: TableId) -> u64 {
         let Some(table) = self.tables.get(&table) else { return 0 };
         let flushed = table.cold.iter().flat_map(|cold| cold.counts().values().copied());

@@ -75,8 +75,9 @@ pub struct Lsn(pub u64);
 pub struct WalConfig {
     /// The segment size in bytes, unless a batch needs more. A multiple of 512 and at least 2,048.
     pub segment_bytes: u64,
-    /// The size of a new log's first segment, in bytes, with the same restrictions. Each further one
-    /// is twice as large, up to `segment_bytes`, so that an idle instance takes little disk space.
+    /// The size of a new log's first segment, in bytes, with the same restrictions. Each further
+    /// one is twice as large, up to `segment_bytes`, so that an idle instance takes little disk
+    /// space.
     pub first_segment_bytes: u64,
     /// The number of released segments kept for recycling. Any others are removed.
     pub spare_segments: usize,

@@ -24,8 +24,8 @@ pub(super) const PG_TS_DICT: u32 = 3600;
 const SIMPLE_TEMPLATE: u32 = 3727;
 const SNOWBALL_TEMPLATE: u32 = 13_150;
 
-/// Returns the OID of the schema of the built-in object `oid`, or `None` if it belongs to an extension
-/// that is not installed.
+/// Returns the OID of the schema of the built-in object `oid`, or `None` if it belongs to an
+/// extension that is not installed.
 pub(super) fn schema_of(catalog: &Catalog, oid: u32) -> Option<u32> {
     match Extension::of_oid(oid) {
         None => Some(PG_CATALOG_OID),
@@ -49,7 +49,8 @@ pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
         .filter(|(_, oid)| Extension::of_oid(*oid).is_some())
 }
 
-/// Returns the unqualified name of the type, function, view or operator class `oid` of an extension.
+/// Returns the unqualified name of the type, function, view or operator class `oid` of an
+/// extension.
 pub(super) fn member_name(oid: u32) -> Option<String> {
     let type_name = SqlType::from_oid(oid).map(SqlType::sql_name);
     let name = type_name.as_deref().or_else(|| function::by_oid(oid).map(|found| &*found.name));
@@ -174,7 +175,8 @@ pub(super) fn dictionaries(view: &VirtualTableContext<'_>) -> Rows {
     Dictionary::all().filter_map(row).collect()
 }
 
-/// Returns a row of `pg_ts_parser` or `pg_ts_template` with this many support `functions`, all absent.
+/// Returns a row of `pg_ts_parser` or `pg_ts_template` with this many support `functions`, all
+/// absent.
 fn implementation(oid: u32, name: &str, functions: usize) -> Vec<Datum> {
     let mut row = vec![Datum::Oid(oid), text(name), Datum::Oid(PG_CATALOG_OID)];
     row.resize(3 + functions, Datum::Object { oid: 0, name: "-".into() });

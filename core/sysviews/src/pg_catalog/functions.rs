@@ -3,9 +3,9 @@
 //!
 //! [`RingFunctions`] implements the catalog functions that do not depend on session state.
 //! Functions for features that Basalt lacks, such as extended statistics, return NULL, as
-//! PostgreSQL does for an object that does not use the feature. [`oid_aliases`] implements `regclass` and
-//! the other OID alias types, [`function_deparse`] the function descriptions, and [`privileges`] the
-//! privilege inquiry functions.
+//! PostgreSQL does for an object that does not use the feature. [`oid_aliases`] implements
+//! `regclass` and the other OID alias types, [`function_deparse`] the function descriptions, and
+//! [`privileges`] the privilege inquiry functions.
 
 mod function_deparse;
 mod function_names;
@@ -414,7 +414,8 @@ impl<'a> RingFunctions<'a> {
         Ok(self.size_of_databases([def.id].into_iter()))
     }
 
-    /// Returns the IP address and port at which this instance accepts clients. Each is NULL if it is unknown.
+    /// Returns the IP address and port at which this instance accepts clients. Each is NULL if it
+    /// is unknown.
     fn server_address(&self) -> (Datum, Datum) {
         let (host, port) = self.address.rsplit_once(':').unwrap_or_default();
         let address = basalt_types::text_format::parse(

@@ -18,7 +18,8 @@
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
 //! - `statement_stats`: `pg_stat_statements`, lock waits and hot buckets
-//! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of logical replication
+//! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of
+//!   logical replication
 //! - `column_stats`: `pg_stats`
 //! - `catalog_change`: the rows of the functions of event triggers
 //! - [`acl`]: the text form of access control lists

@@ -29,8 +29,8 @@ fn operand_oid(ty: Option<SqlType>) -> u32 {
     ty.map_or(0, |ty| ty.info().oid)
 }
 
-/// Returns the OID of the operator `name` for operands with these type OIDs. `left` is 0 for a prefix
-/// operator.
+/// Returns the OID of the operator `name` for operands with these type OIDs. `left` is 0 for a
+/// prefix operator.
 pub(super) fn find(name: &str, left: u32, right: u32) -> Option<u32> {
     let is_wanted = |of: &Operator| {
         of.name == name && operand_oid(of.left) == left && of.right.info().oid == right

@@ -2,8 +2,8 @@
 //! columns because tools join them.
 //!
 //! `stubs.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] and
-//! [`FULL_ROWS`] have rows, in which any column that is not set is NULL. Relations for features that
-//! Basalt lacks, such as large objects and foreign tables, are empty.
+//! [`FULL_ROWS`] have rows, in which any column that is not set is NULL. Relations for features
+//! that Basalt lacks, such as large objects and foreign tables, are empty.
 
 use std::sync::{Arc, LazyLock};
 

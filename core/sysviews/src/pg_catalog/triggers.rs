@@ -1,4 +1,5 @@
-//! `pg_trigger`, `pg_event_trigger` and `information_schema.triggers`. Foreign keys have no triggers.
+//! `pg_trigger`, `pg_event_trigger` and `information_schema.triggers`. Foreign keys have no
+//! triggers.
 
 use basalt_ast::{Expr, NodeMut, Visit};
 use basalt_catalog::canonical_form::Style;

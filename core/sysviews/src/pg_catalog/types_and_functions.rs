@@ -565,8 +565,8 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))
 }
 
-/// Returns the built-in function `oid`, unless it is one of the [`io_functions_of_types`], which are
-/// listed with PostgreSQL's signatures instead of their own.
+/// Returns the built-in function `oid`, unless it is one of the [`io_functions_of_types`], which
+/// are listed with PostgreSQL's signatures instead of their own.
 pub(super) fn ordinary_function(oid: u32) -> Option<&'static Function> {
     static IO_OIDS: LazyLock<BTreeSet<u32>> =
         LazyLock::new(|| io_functions_of_types().map(|io| io.oid).collect());

@@ -1,4 +1,5 @@
-//! Checks that rows that stay encoded give the same writes and errors as rows that `RETURNING` decodes.
+//! Checks that rows that stay encoded give the same writes and errors as rows that `RETURNING`
+//! decodes.
 
 use proptest::prelude::*;
 

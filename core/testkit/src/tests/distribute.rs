@@ -38,7 +38,8 @@ fn database() -> TestDb {
     db
 }
 
-/// Asserts that `fragment` is encoded the same way again after it is decoded, apart from its inputs.
+/// Asserts that `fragment` is encoded the same way again after it is decoded, apart from its
+/// inputs.
 fn check_encoding(db: &TestDb, fragment: FragmentRef<'_>) {
     let encoded = fragment.encode(&mut Unbound::default());
     let tables: Vec<TableRef> =

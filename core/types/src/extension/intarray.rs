@@ -1,5 +1,5 @@
-//! The type `query_int` and the operator classes of `intarray`, which index the elements of an array
-//! as the built-in class does.
+//! The type `query_int` and the operator classes of `intarray`, which index the elements of an
+//! array as the built-in class does.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 

@@ -1,12 +1,12 @@
 //! The extensions that `CREATE EXTENSION` can install.
 //!
-//! Their objects are compiled in, with fixed OIDs. Installing an extension makes them visible in one
-//! database.
+//! Their objects are compiled in, with fixed OIDs. Installing an extension makes them visible in
+//! one database.
 //!
 //! An extension has a [`Manifest`] in this crate, because storage needs its types and index terms.
-//! Its functions, operators, casts and aggregates are in a module of the same name in `basalt_expr`.
-//! Each of the two is registered with one line, as is each type in the table of [`SqlType`]. All
-//! other code finds an extension's objects through these tables.
+//! Its functions, operators, casts and aggregates are in a module of the same name in
+//! `basalt_expr`. Each of the two is registered with one line, as is each type in the table of
+//! [`SqlType`]. All other code finds an extension's objects through these tables.
 
 mod citext;
 pub mod formula;
@@ -22,14 +22,15 @@ use basalt_base::{wire_struct, wire_tags};
 pub use self::manifest::{ClassDef, Declaration, Manifest, Modifier, Support, TokenSink, TypeDef};
 use crate::SqlType;
 
-/// The starts of the two blocks of OIDs that the objects of extensions have. Those between the blocks
-/// belong to system views.
+/// The starts of the two blocks of OIDs that the objects of extensions have. Those between the
+/// blocks belong to system views.
 const FIRST_OIDS: [u32; 2] = [11_000, 14_000];
 const EXTENSIONS_PER_BLOCK: u32 = 10;
 /// The number of OIDs that each extension has, in the order of [`Extension::ALL`].
 const OIDS_PER_EXTENSION: u32 = 100;
 
-/// Declares [`Extension`] from a table with the variant, the tag and the manifest of each extension.
+/// Declares [`Extension`] from a table with the variant, the tag and the manifest of each
+/// extension.
 macro_rules! extensions {
     ($($(#[since($since:tt)])? $name:ident = $tag:tt: $manifest:expr,)*) => {
         /// An available extension, other than `plpgsql`, which is always installed.

@@ -167,7 +167,8 @@ impl OperatorClass {
         }
     }
 
-    /// Returns whether `method` uses the class for the types that it accepts unless another is named.
+    /// Returns whether `method` uses the class for the types that it accepts unless another is
+    /// named.
     pub fn is_default(self, method: InvertedMethod) -> bool {
         let declared = self.declaration(method);
         declared.map_or(self != OperatorClass::JsonbPaths, |declared| declared.is_default)

@@ -15,8 +15,8 @@ use crate::{Datum, SqlType};
 /// The term of all entries of a vector index, which is that of an empty token in the first column.
 pub const CODE_TERM: &[u8] = &[1, 0];
 
-/// Returns the part of the entry for `value`, which has type `ty`, that precedes the primary key. NULL
-/// has an empty code.
+/// Returns the part of the entry for `value`, which has type `ty`, that precedes the primary key.
+/// NULL has an empty code.
 pub(super) fn code_entry(ty: SqlType, value: &Datum) -> Vec<u8> {
     let code = match value {
         Datum::Bytea(stored) => code::encode(&vector::precision(ty).decode(stored)),

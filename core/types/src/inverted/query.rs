@@ -159,8 +159,8 @@ impl TermQuery {
         }
     }
 
-    /// Returns the term that all rows have which can have a term with the given [`Prefix`]. A search
-    /// uses it if too many terms have that prefix.
+    /// Returns the term that all rows have which can have a term with the given [`Prefix`]. A
+    /// search uses it if too many terms have that prefix.
     ///
     /// [`Prefix`]: TermQuery::Prefix
     pub fn fallback_term(prefix: &[u8]) -> Vec<u8> {

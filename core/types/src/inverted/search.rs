@@ -47,9 +47,9 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// Returns whether the [query](InvertedColumn::query) for the right operand `value` selects only
-    /// rows that satisfy the condition. This is decided only for text searches. As in PostgreSQL,
-    /// the index has neither positions nor weights.
+    /// Returns whether the [query](InvertedColumn::query) for the right operand `value` selects
+    /// only rows that satisfy the condition. This is decided only for text searches. As in
+    /// PostgreSQL, the index has neither positions nor weights.
     pub fn is_exact(self, value: &Datum) -> bool {
         fn needs_only_lexemes(node: &Node<'_>) -> bool {
             match node {
@@ -97,8 +97,8 @@ impl OperatorClass {
 }
 
 impl InvertedColumn {
-    /// Returns a query that selects at least the rows for which the condition with `strategy` and the
-    /// right operand `value` is true. Returns `None` if that can be any row. The class must
+    /// Returns a query that selects at least the rows for which the condition with `strategy` and
+    /// the right operand `value` is true. Returns `None` if that can be any row. The class must
     /// [support](OperatorClass::supports) the strategy.
     pub fn query(self, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
         match self.class.definition().map(|def| def.support) {

@@ -65,8 +65,9 @@ impl RowAssembler {
         Ok(())
     }
 
-    /// Appends the value that [`text_format::parse_in`] returns for `text`, if it is a plain integer
-    /// or an ASCII string that fits `typmod`. Returns `false` and appends nothing otherwise.
+    /// Appends the value that [`text_format::parse_in`] returns for `text`, if it is a plain
+    /// integer or an ASCII string that fits `typmod`. Returns `false` and appends nothing
+    /// otherwise.
     #[inline]
     pub fn push_simple_text(&mut self, ty: SqlType, typmod: i32, text: &[u8]) -> bool {
         let start = self.bytes.len();

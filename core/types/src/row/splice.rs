@@ -4,8 +4,8 @@
 //!   source   header │ nulls │ a  b       │ ends, variable-width data
 //!   result   header │ nulls │ a  b  key  │ ends, variable-width data       copied as a whole
 //! ```
-//! This covers most rows of a bulk load: `COPY` adds at most a hidden key, `ADD PRIMARY KEY` removes it,
-//! and many updates change only numbers.
+//! This covers most rows of a bulk load: `COPY` adds at most a hidden key, `ADD PRIMARY KEY`
+//! removes it, and many updates change only numbers.
 
 use std::ops::Range;
 
@@ -26,8 +26,9 @@ pub struct RowSplice {
 }
 
 impl RowSplice {
-    /// Returns the splice for a `target` whose columns are the `copies` of columns with the same types
-    /// in `source`, or are computed for `None`. Returns `None` if their variable-width columns differ.
+    /// Returns the splice for a `target` whose columns are the `copies` of columns with the same
+    /// types in `source`, or are computed for `None`. Returns `None` if their variable-width
+    /// columns differ.
     pub fn new(
         source: &RowLayout,
         target: &RowLayout,
@@ -58,9 +59,9 @@ impl RowSplice {
         Some(RowSplice { copies: copies.to_vec(), ranges, computed })
     }
 
-    /// Replaces the contents of `out` with the bytes that [`RowLayout::encode`] gives for the result in
-    /// the layout `target`. `values` has the computed columns. Returns `false` instead if `source` lacks
-    /// a column, or if a column is NULL that `is_nullable` rejects.
+    /// Replaces the contents of `out` with the bytes that [`RowLayout::encode`] gives for the
+    /// result in the layout `target`. `values` has the computed columns. Returns `false` instead if
+    /// `source` lacks a column, or if a column is NULL that `is_nullable` rejects.
     ///
     /// Errors: as [`RowLayout::encode`].
     pub fn encode(

@@ -1,8 +1,9 @@
 //! The network between the nodes, which the nemesis can disturb.
 //!
-//! By default, the nodes listen on loopback and reach each other through a [`proxy`], which needs no
-//! privileges. The proxy hides a partition from TCP. With network namespaces, a [`router`] delays
-//! and drops IP packets instead, so the nodes also face retransmission and connection timeouts.
+//! By default, the nodes listen on loopback and reach each other through a [`proxy`], which needs
+//! no privileges. The proxy hides a partition from TCP. With network namespaces, a [`router`]
+//! delays and drops IP packets instead, so the nodes also face retransmission and connection
+//! timeouts.
 
 mod proxy;
 mod router;

@@ -1,6 +1,7 @@
 //! A TCP proxy between the nodes, which lets the nemesis partition the network.
 //!
-//! Each instance advertises a proxy port, and the proxy forwards traffic from there to the instance:
+//! Each instance advertises a proxy port, and the proxy forwards traffic from there to the
+//! instance:
 //!
 //! ```text
 //!   n1 ──▶ port that n2 advertises ──▶ port that n2 listens on
@@ -120,8 +121,8 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<[Route]>, mut cuts: Cuts)
     while cuts.changed().await.is_ok() {}
 }
 
-/// Proxies the connection `caller` to the instance `callee` until either side closes it. Data is held back
-/// in each direction while `cuts` lists that link as blocked.
+/// Proxies the connection `caller` to the instance `callee` until either side closes it. Data is
+/// held back in each direction while `cuts` lists that link as blocked.
 async fn proxy_connection(
     mut caller: TcpStream,
     callee: &Route,

@@ -79,8 +79,8 @@ impl<E> Builder<E> {
         Builder { method, ..self }
     }
 
-    /// Appends `path` to the route's path. A segment `:name` matches any segment, and a final `*name`
-    /// the rest.
+    /// Appends `path` to the route's path. A segment `:name` matches any segment, and a final
+    /// `*name` the rest.
     #[must_use]
     pub fn with_path(self, path: &'static str) -> Builder<E> {
         Builder { path: self.path + path, ..self }

@@ -66,7 +66,8 @@ impl Ledger {
             .ok_or_else(|| Error::not_found(format!("account {id} does not exist")))
     }
 
-    /// Holds the price of `units` for `lifetime`, and returns it. Repeating a request has no effect.
+    /// Holds the price of `units` for `lifetime`, and returns it. Repeating a request has no
+    /// effect.
     pub fn reserve(
         self,
         t: &Transaction,

@@ -113,7 +113,8 @@ impl Generator {
         [customers, history]
     }
 
-    /// Returns the orders of a district, one per customer, with their lines and the undelivered ones.
+    /// Returns the orders of a district, one per customer, with their lines and the undelivered
+    /// ones.
     fn orders(&mut self, w: i32, d: i32) -> Vec<Batch> {
         let (now, rng) = (&*self.now, &mut self.rng);
         let mut customers: Vec<i32> = (1..=self.scale.customers).collect();

@@ -70,7 +70,8 @@ const BASALT_ONLY: [&str; 5] = [
      join pg_namespace n on n.oid = k.connamespace where starts_with(n.nspname, 'app_')",
     "select n.nspname, n.nspacl::text, d.defaclobjtype, d.defaclacl::text from pg_namespace n \
      left join pg_default_acl d on d.defaclnamespace = n.oid where starts_with(n.nspname, 'app_')",
-    // The distribution of a table in a home ends with buckets, which depend on the size of the tier.
+    // The distribution of a table in a home ends with buckets, which depend on the size of the
+    // tier.
     "select c.relname, rtrim(t.distribution::text, '0123456789,]}') from {relations} \
      join _pico_table t on t.id = c.oid::int8",
 ];

@@ -257,7 +257,8 @@ impl Builder {
             statements.push(last);
         }
         if !is_reader && self.model.has_deferred_keys {
-            // Basalt locks the parent of a deferred foreign key at once, and PostgreSQL at the check.
+            // Basalt locks the parent of a deferred foreign key at once, and PostgreSQL at the
+            // check.
             if statements.iter().any(|statement| statement.kind == Kind::OnlineChange) {
                 statements.retain(|statement| {
                     statement.kind.is_ddl() || !statement.context.contains(&Kind::SecondClient)

@@ -241,8 +241,8 @@ kinds! {
 }
 
 impl Kind {
-    /// The properties that a table draws independently. A property that is a kind of DDL can also be
-    /// added later.
+    /// The properties that a table draws independently. A property that is a kind of DDL can also
+    /// be added later.
     #[rustfmt::skip]
     pub const PROPERTIES: &'static [Kind] = {
         use Kind::*;
@@ -257,8 +257,8 @@ impl Kind {
     /// The indirect ways to run a [repeatable](Kind::is_repeatable) statement.
     pub const CALLERS: &'static [Kind] = &[Kind::InRoutine, Kind::Prepare, Kind::Repeat];
 
-    /// Returns whether the kind is one query or DML statement that can be prepared, and be part of a
-    /// routine.
+    /// Returns whether the kind is one query or DML statement that can be prepared, and be part of
+    /// a routine.
     pub fn is_repeatable(self) -> bool {
         matches!(self.group(), Group::Query | Group::Dml)
             && self.placement() == Placement::Anywhere

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Most bugs need several ordinary things at once. A program therefore draws each
-//! [property](Kind::PROPERTIES) of a table independently of the others, and a statement independently
-//! of its table and of its [caller](Kind::CALLERS).
+//! [property](Kind::PROPERTIES) of a table independently of the others, and a statement
+//! independently of its table and of its [caller](Kind::CALLERS).
 //!
 //! A program is plain data. Many of its statements fail on purpose, and shrinking removes arbitrary
 //! parts of it, so a runner must take the outcome of each transaction from the database's replies.

@@ -274,7 +274,8 @@ pub fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
 }
 
-/// Splits a relation's name into its schema prefix, which is empty or ends with a dot, and the rest.
+/// Splits a relation's name into its schema prefix, which is empty or ends with a dot, and the
+/// rest.
 pub fn split_name(name: &str) -> (&str, &str) {
     name.split_at(name.find('.').map_or(0, |dot| dot + 1))
 }

@@ -6,9 +6,9 @@ use super::{Comparison, SERIAL_PREFIX};
 
 /// The number of rows that a description of a result shows.
 const ROWS_SHOWN: usize = 6;
-/// The SQLSTATE classes of errors that depend on a row: cardinality violations, data exceptions, and
-/// violations of constraints and check options, and the code of a lock timeout. If several rows cause
-/// such errors or violate a policy, any of them may be reported.
+/// The SQLSTATE classes of errors that depend on a row: cardinality violations, data exceptions,
+/// and violations of constraints and check options, and the code of a lock timeout. If several rows
+/// cause such errors or violate a policy, any of them may be reported.
 const ROW_ERROR_CLASSES: [&str; 5] = ["21", "22", "23", "44", "55P03"];
 
 /// The text of each column of a row, with `None` for NULL.

@@ -111,8 +111,8 @@ pub struct Request {
     pub context: Vec<Kind>,
 }
 
-/// The actions of `ALTER TABLE` that change a distribution, each with an action that PostgreSQL runs
-/// in its place.
+/// The actions of `ALTER TABLE` that change a distribution, each with an action that PostgreSQL
+/// runs in its place.
 pub const REDISTRIBUTIONS: [(&str, &str); 2] = [
     ("set (distributed_globally = true)", "set (fillfactor = 100)"),
     ("reset (distributed_globally, distributed_by)", "reset (fillfactor)"),

@@ -6,7 +6,8 @@ use super::{Ending, Program, Statement, Step, Transaction};
 const SIMPLIFICATIONS_MAX: usize = 24;
 
 /// Returns the smallest variant of `program` found for which `fails` returns true. The last call
-/// that returned true, if any, was for that variant. To stop early, `fails` can keep returning false.
+/// that returned true, if any, was for that variant. To stop early, `fails` can keep returning
+/// false.
 pub fn shrink(program: &Program, fails: &mut dyn FnMut(&Program) -> bool) -> Program {
     let mut shrinker = Shrinker { best: program.clone(), fails };
     shrinker.remove_transactions(program.transactions.len() / 2);

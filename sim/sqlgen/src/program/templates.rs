@@ -1,8 +1,8 @@
 //! Expansion of the templates in `templates.sql`.
 //!
-//! A template starts with `--:`, the name of its [`Kind`], and the facts that must hold for it. Each
-//! of its statements starts on a line that is not indented. A template names no table or column, so
-//! every statement meets every table.
+//! A template starts with `--:`, the name of its [`Kind`], and the facts that must hold for it.
+//! Each of its statements starts on a line that is not indented. A template names no table or
+//! column, so every statement meets every table.
 //!
 //! | notation | meaning |
 //! |---|---|

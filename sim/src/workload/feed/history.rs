@@ -22,8 +22,8 @@ pub struct CommittedHistory {
     pub ranges: BTreeMap<u64, u64>,
     /// The restored backups, each with its name and position.
     pub copies: Vec<(String, u64, Rc<Tables>)>,
-    /// The reads of the live copy, each with the positions of the copy before and after it. The copy
-    /// has had no position in between.
+    /// The reads of the live copy, each with the positions of the copy before and after it. The
+    /// copy has had no position in between.
     pub live_reads: Vec<([u64; 2], Rc<Tables>)>,
     /// The successive reads of each table of the subscription.
     pub mirrored: BTreeMap<String, Vec<Tables>>,

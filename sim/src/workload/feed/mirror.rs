@@ -1,8 +1,8 @@
 //! The operator of a subscription of the database `mirror` to the default database.
 //!
-//! The worker of the subscription connects to the same cluster, so the faults strike both sides. Each
-//! copied table must only have states that its source has had, and all must equal their sources
-//! in the end.
+//! The worker of the subscription connects to the same cluster, so the faults strike both sides.
+//! Each copied table must only have states that its source has had, and all must equal their
+//! sources in the end.
 
 use super::history::SharedHistory;
 use super::replica::{FIXED_TABLES, Tables, check_table, difference, is_tracked};
@@ -132,7 +132,8 @@ impl Operator {
         }
     }
 
-    /// Makes an insert conflict with a local row, which must stop the subscription until it is gone.
+    /// Makes an insert conflict with a local row, which must stop the subscription until it is
+    /// gone.
     async fn resolve_conflict(&mut self) -> Outcome {
         let insert = |value| {
             format!("INSERT INTO observation VALUES (0, 0, {value}) ON CONFLICT DO NOTHING")

@@ -1,9 +1,9 @@
 //! A model subscriber that speaks the replication protocol.
 //!
 //! It copies the tables from the snapshot of a new slot, and then streams or polls the slot through
-//! random instances. It crashes at random, which loses what it has not made durable. From time to time, it
-//! takes the snapshot of another slot, which must equal its copy when the stream reaches that slot's
-//! position. A transaction that is sent again must be identical.
+//! random instances. It crashes at random, which loses what it has not made durable. From time to
+//! time, it takes the snapshot of another slot, which must equal its copy when the stream reaches
+//! that slot's position. A transaction that is sent again must be identical.
 
 use std::collections::BTreeMap;
 
@@ -132,7 +132,8 @@ fn lags(session: &mut Session, period: u64) -> bool {
 }
 
 impl Subscriber {
-    /// Creates a slot with the name and attributes `definition`, and reads all tables at its position.
+    /// Creates a slot with the name and attributes `definition`, and reads all tables at its
+    /// position.
     async fn snapshot(&mut self, definition: &str) -> Result<Option<Replica>, Problem> {
         let session = &mut self.session;
         let Some(position) = begin_at_slot(session, definition).await? else { return Ok(None) };
@@ -383,7 +384,8 @@ impl Subscriber {
         self.compare_with_audit(position)
     }
 
-    /// Compares the copy, which has the transactions before `position`, with the audit if it is due.
+    /// Compares the copy, which has the transactions before `position`, with the audit if it is
+    /// due.
     fn compare_with_audit(&mut self, position: u64) -> Result<(), String> {
         let Some(audit) = self.audit.take_if(|audit| audit.position <= position) else {
             return Ok(());

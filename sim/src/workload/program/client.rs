@@ -1,5 +1,5 @@
-//! The client that runs one program: it retries transactions, resolves unknown outcomes, and finally
-//! audits the database through every instance.
+//! The client that runs one program: it retries transactions, resolves unknown outcomes, and
+//! finally audits the database through every instance.
 
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::audit::{self, Audience};

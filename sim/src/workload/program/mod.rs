@@ -4,10 +4,11 @@
 //! the client finds out in one of two ways before it continues:
 //!
 //! - A *marked* transaction also inserts a row with a unique key. The client inserts the same key
-//!   from a new session, after which the transaction can no longer commit, and reads whose row it is.
+//!   from a new session, after which the transaction can no longer commit, and reads whose row it
+//!   is.
 //! - A marker turns every transaction into one that writes rows, so some plans use none. The client
-//!   then waits until the cluster has been healthy for longer than any statement can take, and reads
-//!   the whole database. It must equal the state either before or after the transaction.
+//!   then waits until the cluster has been healthy for longer than any statement can take, and
+//!   reads the whole database. It must equal the state either before or after the transaction.
 
 mod client;
 mod history;
@@ -28,7 +29,8 @@ pub struct SqlPlan {
     pub checks_outage: bool,
     /// The average pause before each request during the fault phase.
     pub think_us: u64,
-    /// How long a client waits for a reply before it closes its connection, while faults are active.
+    /// How long a client waits for a reply before it closes its connection, while faults are
+    /// active.
     pub reply_timeout_ms: u64,
     /// The share of the requests of marked transactions, in percent, after which the client closes
     /// its connection early. This loses far more replies in the middle of a commit than faults do.

@@ -2,7 +2,8 @@
 //!
 //! While the replica set is down, the client tries to alter a table that has rows in it. However
 //! that ends, the rows in the other replica sets must stay readable, and DDL that changes only the
-//! catalog must succeed. So must all DDL and the dump of a table whose home is up. If the change fails, it must not take effect when the replica set returns.
+//! catalog must succeed. So must all DDL and the dump of a table whose home is up. If the change
+//! fails, it must not take effect when the replica set returns.
 
 use basalt_core::runtime::probe;
 use basalt_sqlgen::program::{Reply, Request};

@@ -1,8 +1,8 @@
 //! The sessions of the shared workload, which send each transaction once and record its replies.
 //!
 //! The oracle tries both outcomes of a commit whose reply was lost, which doubles its work. After
-//! the first such commit of a run, transactions therefore also insert a marker row, from which their
-//! client can learn the outcome. Until then, a single statement stays a single statement.
+//! the first such commit of a run, transactions therefore also insert a marker row, from which
+//! their client can learn the outcome. Until then, a single statement stays a single statement.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -21,8 +21,8 @@ const ACCESSES_MAX: u64 = 5;
 const PAUSE_US_MAX: u64 = 40_000;
 /// The average pause between the statements of a slow transaction, in microseconds.
 const SLOW_PAUSE_US: u32 = 70_000;
-/// The average pause between the statements of a long update, in microseconds. It is long enough for
-/// a bucket migration followed by another client's commit.
+/// The average pause between the statements of a long update, in microseconds. It is long enough
+/// for a bucket migration followed by another client's commit.
 const LONG_PAUSE_US: u32 = 200_000;
 /// The number of clients that run long updates.
 const LONG_UPDATE_CLIENTS: usize = 3;

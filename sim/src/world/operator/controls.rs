@@ -1,5 +1,6 @@
-//! The routine commands during the faults: `basalt verify`, transfers of leadership, pins of buckets
-//! and weights of replica sets. A command may be refused or lost, but must not harm a transaction.
+//! The routine commands during the faults: `basalt verify`, transfers of leadership, pins of
+//! buckets and weights of replica sets. A command may be refused or lost, but must not harm a
+//! transaction.
 
 use basalt_core::base::BucketId;
 use basalt_core::cluster::bucket_moves::MoveReason;

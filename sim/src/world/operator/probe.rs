@@ -5,8 +5,8 @@
 //! - A prepared transaction whose coordinator is down is listed as in doubt, unless it is resolved.
 //! - An alert of trouble needs an earlier fault that can cause it, and ends in a healthy cluster.
 //!
-//! The cluster needs time to notice a condition, so a report is due only once the condition has held
-//! at every sample for that long.
+//! The cluster needs time to notice a condition, so a report is due only once the condition has
+//! held at every sample for that long.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,8 @@ impl World<'_> {
         // It takes two clocks to overrule one.
         let may_be_alone = self.hosts.len() < 3
             || faults().any(|fault| matches!(fault.kind, Expel | LateJoin | QuorumLoss));
-        // Instances exchange their clocks only in format 4, and earlier stamps are never taken back.
+        // Instances exchange their clocks only in format 4, and earlier stamps are never taken
+        // back.
         if wrong.len() != 1 || may_be_alone || self.upgrade.is_some() {
             return;
         }

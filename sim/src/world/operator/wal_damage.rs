@@ -1,8 +1,8 @@
 //! Damage to the end of the WAL after a graceful shutdown, when no write can have been in progress.
 //!
 //! After every shutdown, a copy of the disk gets such damage. A process on it must refuse to start,
-//! or have every entry. This also covers an only replica. A fault damages the real disk of a replica,
-//! which must then never take part in Raft again under the same ID.
+//! or have every entry. This also covers an only replica. A fault damages the real disk of a
+//! replica, which must then never take part in Raft again under the same ID.
 
 use basalt_core::SHUTDOWN_FILE;
 use basalt_core::runtime::{Now, sometimes};

@@ -144,8 +144,8 @@ pub struct AggregateState {
     /// The arguments seen so far, for a DISTINCT aggregate.
     seen: Option<Box<SpillingDistinct>>,
     /// The buffered input of an ordered aggregate: the sort keys and then the arguments of each row
-    /// in turn. The sort keys are the ORDER BY expressions, followed by the arguments if the call is
-    /// DISTINCT.
+    /// in turn. The sort keys are the ORDER BY expressions, followed by the arguments if the call
+    /// is DISTINCT.
     ordered: Option<Vec<Datum>>,
     /// The bytes reserved for the accumulator.
     reserved_bytes: usize,

@@ -225,8 +225,8 @@ pub fn reads_left_first(join: &HashJoin, context: &ExecContext<'_>) -> bool {
         && !context.reader.spans_replica_sets()
 }
 
-/// Returns whether a join of this `kind` in a procedural statement reads its `right` input only once it
-/// has a left row. Any input other than a part may call user code.
+/// Returns whether a join of this `kind` in a procedural statement reads its `right` input only
+/// once it has a left row. Any input other than a part may call user code.
 pub fn defers_right(kind: JoinKind, right: &Physical) -> bool {
     kind != JoinKind::Full && !matches!(right, Physical::CteScan(scan) if scan.param >= PART_PARAM)
 }

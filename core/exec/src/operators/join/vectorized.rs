@@ -8,8 +8,8 @@
 //!
 //! It handles inner joins, left joins without a residual condition, and semi and anti joins whose
 //! residual condition cannot fail. The key expressions must not fail either. Other joins use the
-//! row-at-a-time hash join, which returns the same result. If the build side does not fit in memory,
-//! the join falls back to sort-merge.
+//! row-at-a-time hash join, which returns the same result. If the build side does not fit in
+//! memory, the join falls back to sort-merge.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -203,9 +203,9 @@ impl<'p> VectorizedHashJoin<'p> {
         self.plan.condition.as_ref().filter(|_| !self.plan.kind.is_left_only())
     }
 
-    /// Joins the next batch of rows and returns the result of `consume` on it, or `None` at the end.
-    /// Returns plain rows instead if vectorized evaluation fails or the join has fallen back to
-    /// sort-merge.
+    /// Joins the next batch of rows and returns the result of `consume` on it, or `None` at the
+    /// end. Returns plain rows instead if vectorized evaluation fails or the join has fallen back
+    /// to sort-merge.
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,

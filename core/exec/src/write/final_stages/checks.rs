@@ -1,5 +1,5 @@
-//! The searches for parents and children. They read the snapshot overlaid with the write sets, which
-//! are empty in the internal statement that searches for a procedural one.
+//! The searches for parents and children. They read the snapshot overlaid with the write sets,
+//! which are empty in the internal statement that searches for a procedural one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -32,8 +32,8 @@ const VIOLATIONS_MAX: usize = 8;
 /// The number of removed keys beyond which a scan for their children depends on the whole table.
 const SEARCHED_KEYS_MAX: usize = 16;
 
-/// The number of lookups of children that share a round trip. Each takes memory for a page from every
-/// replica set until it has run.
+/// The number of lookups of children that share a round trip. Each takes memory for a page from
+/// every replica set until it has run.
 const ANNOUNCED_SCANS_MAX: usize = 1_024;
 
 /// Returns the keys on whose children `task` depends, if it scans a whole table for those of a few.
@@ -99,7 +99,8 @@ impl<'p> KeyTaskExec<'p> {
         }
     }
 
-    /// Runs until the task is done or the slice runs out. Children that need an action go to `sink`.
+    /// Runs until the task is done or the slice runs out. Children that need an action go to
+    /// `sink`.
     ///
     /// # Errors
     /// 23503 for a violation that is not deferred.
@@ -156,7 +157,8 @@ impl<'p> KeyTaskExec<'p> {
                         require_parent(&key, check, &row, writes, context)
                     }
                     ChildUse::Action(mode) => {
-                        // Unless this statement writes the row, it must stay current for a later one.
+                        // Unless this statement writes the row, it must stay current for a later
+                        // one.
                         if matches!(writes.prepared.plan, Plan::Step(_))
                             && writes.prepared.access.locks_any_rows()
                         {

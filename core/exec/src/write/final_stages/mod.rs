@@ -1,5 +1,5 @@
-//! The stages that follow a statement's last command: [foreign keys](super::foreign_keys), exclusion
-//! constraints and `AFTER` triggers.
+//! The stages that follow a statement's last command: [foreign keys](super::foreign_keys),
+//! exclusion constraints and `AFTER` triggers.
 
 mod actions;
 mod checks;
@@ -57,7 +57,8 @@ impl<'p> FinalStages<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Applies the referential actions and checks the foreign keys of `plan`, for all queued changes.
+    /// Applies the referential actions and checks the foreign keys of `plan`, for all queued
+    /// changes.
     ///
     /// # Errors
     /// 23503 for a violation that is not deferred, and any error of an action.
@@ -117,7 +118,8 @@ fn fire_early_triggers(
     writes.events.triggers.fire_early(is_cause, cause, context)
 }
 
-/// Runs `task` in an internal statement of a procedural one, and returns the children that it finds.
+/// Runs `task` in an internal statement of a procedural one, and returns the children that it
+/// finds.
 fn run_search(
     plan: &ForeignKeyPlan,
     task: KeyTask,

@@ -1,8 +1,8 @@
 //! The foreign key checks that wait for the commit, or for the end of a `COPY`.
 //!
 //! Consecutive checks of a statement usually differ only in their rows, and then form a *run*. A
-//! transaction keeps its first checks one by one. Beyond a buffer's size, it keeps only the first check
-//! of each run, and moves the locations of the other rows to a temporary file.
+//! transaction keeps its first checks one by one. Beyond a buffer's size, it keeps only the first
+//! check of each run, and moves the locations of the other rows to a temporary file.
 
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -154,7 +154,8 @@ impl DeferredChecks {
     }
 
     /// Returns the checks that `is_selected` accepts in the chunk at the position `start`, and the
-    /// position of the next chunk. Returns `None` at the end. `is_selected` must ignore a check's row.
+    /// position of the next chunk. Returns `None` at the end. `is_selected` must ignore a check's
+    /// row.
     ///
     /// # Errors
     /// Fails if the temporary file cannot be read.

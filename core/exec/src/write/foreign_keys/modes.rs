@@ -15,13 +15,14 @@ pub struct ConstraintModes {
     pub all: ConstraintMode,
     /// The modes of the constraints named since the last `SET CONSTRAINTS ALL`, most recent last.
     pub named: Vec<(ConstraintName, ConstraintMode)>,
-    /// Whether the statement inserts a batch of a `COPY`, whose later batches may bring parent rows.
+    /// Whether the statement inserts a batch of a `COPY`, whose later batches may bring parent
+    /// rows.
     pub is_copy_batch: bool,
     pub pending_children: PendingChildren,
 }
 
-/// The rows for which earlier statements have left checks for the commit or for the end of a `COPY`.
-/// Clones share one set, which has the number of checks for each table and primary key.
+/// The rows for which earlier statements have left checks for the commit or for the end of a
+/// `COPY`. Clones share one set, which has the number of checks for each table and primary key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingChildren(Option<Rc<RefCell<CheckCounts>>>);
 
@@ -115,8 +116,8 @@ impl ConstraintModes {
         }
     }
 
-    /// Returns whether a missing parent for `key` of `plan` is looked up again at the end of a `COPY`,
-    /// because the key is immediate and references its own table.
+    /// Returns whether a missing parent for `key` of `plan` is looked up again at the end of a
+    /// `COPY`, because the key is immediate and references its own table.
     pub fn waits_for_copy(&self, plan: &ForeignKeyPlan, key: &FkConstraint) -> bool {
         self.is_copy_batch
             && key.referenced_in(key.child).is_some()

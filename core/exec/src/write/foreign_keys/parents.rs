@@ -123,8 +123,8 @@ impl<'p> ForeignKey<'p> {
         constraint_errors::no_parent(self.child().table, self.parent().table, name, columns, &row)
     }
 
-    /// Returns the error (23503) for removing the parent of `child`. Reports the child to the reader,
-    /// because the error is not final if another transaction is about to change that row.
+    /// Returns the error (23503) for removing the parent of `child`. Reports the child to the
+    /// reader, because the error is not final if another transaction is about to change that row.
     pub fn still_referenced(
         &self,
         location: &RowLocation,

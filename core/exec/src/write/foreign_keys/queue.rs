@@ -274,8 +274,9 @@ impl KeyQueue {
         Ok(self.next_removals(context)?.front().map(|removal| removal.command))
     }
 
-    /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search before
-    /// any acts, because an action can move a row into a partition that another one searches.
+    /// Takes the next tasks, or returns none if all foreign keys hold. All of them must search
+    /// before any acts, because an action can move a row into a partition that another one
+    /// searches.
     pub(crate) fn next_tasks(
         &mut self,
         plan: &ForeignKeyPlan,
@@ -444,8 +445,8 @@ impl KeyState {
         Ok(())
     }
 
-    /// Queues the work for a changed parent. `is_first_update` records the update of an old key to a
-    /// new one, and returns whether the statement has not made it before.
+    /// Queues the work for a changed parent. `is_first_update` records the update of an old key to
+    /// a new one, and returns whether the statement has not made it before.
     fn add_parent(
         &mut self,
         key: &FkConstraint,
@@ -455,8 +456,8 @@ impl KeyState {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(old) = change.old else { return Ok(()) };
-        // A referenced key includes the partition key, so a moved row that keeps its key has left the
-        // referenced table.
+        // A referenced key includes the partition key, so a moved row that keeps its key has left
+        // the referenced table.
         let moved =
             change.moved.filter(|row| key.partitions.is_some() && !are_equal(old, row, referenced));
         let new = change.new.or(moved);

@@ -1,7 +1,8 @@
 //! The foreign key work that a procedural statement has moved out of memory.
 //!
-//! Each kind of work has a queue of lists. A list is one record with its foreign key and its length,
-//! followed by one record for each item. Lists come back as they were written, so each fits in memory.
+//! Each kind of work has a queue of lists. A list is one record with its foreign key and its
+//! length, followed by one record for each item. Lists come back as they were written, so each fits
+//! in memory.
 
 use std::collections::VecDeque;
 
@@ -40,7 +41,8 @@ pub(super) struct SpilledWork {
     /// the overflow and the list of each removal.
     removals: RecordQueue,
     overflows: Vec<RecordQueue>,
-    /// The memory that is reserved for the keys that were last read back from `overflows`, in bytes.
+    /// The memory that is reserved for the keys that were last read back from `overflows`, in
+    /// bytes.
     overflow_bytes: usize,
     /// The removals that have been read back and not taken.
     loaded: VecDeque<Removal>,
@@ -71,8 +73,8 @@ impl SpilledWork {
         Ok(())
     }
 
-    /// Returns the oldest removals, which have the same command and batch. The list is empty only if
-    /// there are no more.
+    /// Returns the oldest removals, which have the same command and batch. The list is empty only
+    /// if there are no more.
     pub fn next_removals(
         &mut self,
         context: &ExecContext<'_>,
@@ -137,8 +139,8 @@ impl SpilledWork {
         push_list(&mut self.references, key, references.into_iter(), write, context)
     }
 
-    /// Takes as many of the oldest references as one task checks, and returns them with their foreign
-    /// key. Returns `None` if there are no more.
+    /// Takes as many of the oldest references as one task checks, and returns them with their
+    /// foreign key. Returns `None` if there are no more.
     pub fn next_references(
         &mut self,
         context: &ExecContext<'_>,
@@ -170,8 +172,8 @@ impl SpilledWork {
         push_keys(&mut self.unresolved, key, removed, context)
     }
 
-    /// Takes the oldest list of unresolved keys, and returns it with its foreign key. Returns `None`
-    /// if there are no more.
+    /// Takes the oldest list of unresolved keys, and returns it with its foreign key. Returns
+    /// `None` if there are no more.
     pub fn next_unresolved(
         &mut self,
         context: &ExecContext<'_>,
@@ -229,8 +231,8 @@ fn push_keys(
     push_list(queue, key, keys.into_iter(), write, context)
 }
 
-/// Removes a list of removed keys, and returns it with its foreign key. Reserves its memory, and adds
-/// that to `held`.
+/// Removes a list of removed keys, and returns it with its foreign key. Reserves its memory, and
+/// adds that to `held`.
 fn pop_keys(
     queue: &mut RecordQueue,
     held: &mut usize,

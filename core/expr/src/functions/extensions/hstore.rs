@@ -247,7 +247,8 @@ fn json_text(pairs: &[Pair<'_>], convert: fn(&str) -> Json) -> String {
     Json::Object(pairs.iter().charging(60).retaining(96).map(field).collect()).to_string()
 }
 
-/// Returns a stored value as JSON. This is also canonical `jsonb`, which orders keys in the same way.
+/// Returns a stored value as JSON. This is also canonical `jsonb`, which orders keys in the same
+/// way.
 pub fn to_json(stored: &[u8]) -> SqlResult<String> {
     Ok(json_text(&hstore::pairs(stored).map_err(sql_error)?, |text| Json::String(text.to_owned())))
 }

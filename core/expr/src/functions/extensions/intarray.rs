@@ -141,8 +141,8 @@ fn without(numbers: Vec<i32>, removed: i64) -> SqlResult<Datum> {
     build(numbers.into_iter().filter(|number| i64::from(*number) != removed))
 }
 
-/// Returns `length` elements from the position in the second argument on. A negative position counts
-/// from the end. A length that is not positive is the number of elements to omit at the end.
+/// Returns `length` elements from the position in the second argument on. A negative position
+/// counts from the end. A length that is not positive is the number of elements to omit at the end.
 fn subarray(args: &[Datum], length: i64) -> SqlResult<Datum> {
     let (numbers, start) = (list(args, 0)?, integer(args, 1)?);
     let total = numbers.len() as i64;

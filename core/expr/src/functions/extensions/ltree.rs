@@ -121,8 +121,8 @@ fn has_words(path: &[u8], query: &[u8]) -> SqlResult<bool> {
     Ok(text_query(query)?.evaluate(|word| labels.iter().any(|label| word.matches(label))))
 }
 
-/// Returns the first of `paths` that passes `test` with one of `operands`, or NULL. Each of the two is
-/// an array or a single value.
+/// Returns the first of `paths` that passes `test` with one of `operands`, or NULL. Each of the two
+/// is an array or a single value.
 fn first(paths: &Datum, operands: &Datum, test: Test) -> SqlResult<Datum> {
     let (paths, operands) = (values(paths)?, values(operands)?);
     for (at, path) in paths.iter().enumerate() {
@@ -151,8 +151,8 @@ fn between(labels: &[&str], start: i64, end: i64) -> SqlResult<Datum> {
     to_datum(&labels[start as usize..labels.len().min(end as usize)])
 }
 
-/// Implements `subpath`. A negative offset counts from the end, and a negative length is the number of
-/// labels to omit at the end.
+/// Implements `subpath`. A negative offset counts from the end, and a negative length is the number
+/// of labels to omit at the end.
 fn subpath(args: &[Datum]) -> SqlResult<Datum> {
     let (labels, offset) = (labels(args, 0)?, integer(args, 1)?);
     let total = labels.len() as i64;
@@ -161,8 +161,8 @@ fn subpath(args: &[Datum]) -> SqlResult<Datum> {
     between(&labels, start, if length < 0 { total + length } else { start + length })
 }
 
-/// Returns the position of the first occurrence of the second path in the first from `offset` on, or
-/// -1. A negative offset counts from the end.
+/// Returns the position of the first occurrence of the second path in the first from `offset` on,
+/// or -1. A negative offset counts from the end.
 fn index(args: &[Datum], offset: i64) -> SqlResult<Datum> {
     let (whole, part) = (labels(args, 0)?, labels(args, 1)?);
     let start = if offset < 0 { (whole.len() as i64 + offset).max(0) } else { offset };

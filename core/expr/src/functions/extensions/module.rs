@@ -1,4 +1,5 @@
-//! The interface through which an extension declares its functions, operators, casts and aggregates.
+//! The interface through which an extension declares its functions, operators, casts and
+//! aggregates.
 
 use basalt_base::SqlResult;
 use basalt_types::inverted::Strategy;

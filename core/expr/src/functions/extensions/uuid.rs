@@ -39,8 +39,8 @@ fn from_name(version: u8, algorithm: &str, args: &[Datum]) -> SqlResult<Datum> {
     Ok(versioned_uuid(version, std::array::from_fn(|at| hash[at])))
 }
 
-/// Returns a version 1 UUID with a random clock sequence and a random multicast address, which reveals
-/// nothing about the machine.
+/// Returns a version 1 UUID with a random clock sequence and a random multicast address, which
+/// reveals nothing about the machine.
 fn from_time(context: &EvalContext) -> SqlResult<Datum> {
     let ticks = context.clock_time().wrapping_add(GREGORIAN_MICROS).wrapping_mul(10).to_be_bytes();
     let mut uuid = [0; 16];

@@ -117,7 +117,8 @@ fn json_to_vector(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     stored(analyze::to_vector(configuration, &parts, context.budget))
 }
 
-/// Implements `ts_headline` for a document of type `ty`. In JSON, each string gets its own headline.
+/// Implements `ts_headline` for a document of type `ty`. In JSON, each string gets its own
+/// headline.
 fn highlight(ty: SqlType, args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let (configuration, args) = configured(args, context)?;
     let options = Options::parse(args.get(2).and_then(optional_text).unwrap_or_default());

@@ -1,4 +1,5 @@
-//! The functions that show the work of the parser and the dictionaries, and the contents of a vector.
+//! The functions that show the work of the parser and the dictionaries, and the contents of a
+//! vector.
 
 use basalt_base::SqlResult;
 use basalt_search::parser::{Parser, Token, TokenKind};

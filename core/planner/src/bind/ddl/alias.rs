@@ -110,8 +110,9 @@ impl DdlBinder<'_, '_> {
     }
 
     /// Returns whether a built-in operator would be used in some place where PostgreSQL uses the
-    /// operator `def`. Constructs such as `IN`, `BETWEEN` and `USING` know only built-in conditions,
-    /// and the choice of an operator considers neither domains nor the position of `pg_catalog`.
+    /// operator `def`. Constructs such as `IN`, `BETWEEN` and `USING` know only built-in
+    /// conditions, and the choice of an operator considers neither domains nor the position of
+    /// `pg_catalog`.
     fn replaces_built_in(&mut self, def: &FunctionDef) -> bool {
         let [left, right] = [0, 1].map(|at| def.parameters[at].ty);
         let has_same_types = operator::named(&def.name, true, self.exprs.installed)

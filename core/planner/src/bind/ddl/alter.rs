@@ -466,7 +466,8 @@ impl DdlBinder<'_, '_> {
         Ok(conditions)
     }
 
-    /// Binds `REFRESH EXPRESSIONS`, which applies the current definitions of functions to the indexes.
+    /// Binds `REFRESH EXPRESSIONS`, which applies the current definitions of functions to the
+    /// indexes.
     fn refresh_expressions(&mut self, state: &AlterTableState) -> SqlResult<TableAlteration> {
         self.check_new_syntax("REFRESH EXPRESSIONS")?;
         if state.table.is_partitioned() || state.table.is_partition() {
@@ -480,8 +481,8 @@ impl DdlBinder<'_, '_> {
         .map(TableAlteration::RefreshExpressions)
     }
 
-    /// Binds the index expressions and predicates in the hidden columns at `positions` again, for the
-    /// current types of the other columns. Returns each with its position.
+    /// Binds the index expressions and predicates in the hidden columns at `positions` again, for
+    /// the current types of the other columns. Returns each with its position.
     fn rebind_index_expressions(
         &mut self,
         state: &AlterTableState,

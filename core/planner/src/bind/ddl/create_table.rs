@@ -245,8 +245,8 @@ impl DdlBinder<'_, '_> {
         self.key_column(ident, table.columns.iter().map(|column| Some(&*column.name)))
     }
 
-    /// Returns the position of `ident` among the `names` of a table's columns, in which `None` stands
-    /// for a column that a key cannot name.
+    /// Returns the position of `ident` among the `names` of a table's columns, in which `None`
+    /// stands for a column that a key cannot name.
     fn key_column<'n>(
         &self,
         ident: &ast::Ident,

@@ -60,7 +60,8 @@ fn unserved_notice(
 }
 
 impl DdlBinder<'_, '_> {
-    /// Checks that the cluster's format has `class`, and returns the `parameter` that is given for it.
+    /// Checks that the cluster's format has `class`, and returns the `parameter` that is given for
+    /// it.
     ///
     /// # Errors
     /// `22023` unless the class has such a parameter, and `0A000` if the format is too old.
@@ -118,12 +119,12 @@ impl DdlBinder<'_, '_> {
         Ok(Some(method))
     }
 
-    /// Returns the operator class for a key of type `ty`, which is the one called `name` or else the
-    /// default one.
+    /// Returns the operator class for a key of type `ty`, which is the one called `name` or else
+    /// the default one.
     ///
     /// # Errors
-    /// `42704` if there is no such class, `42804` if it is for another type, `0A000` if a sort order is
-    /// specified.
+    /// `42704` if there is no such class, `42804` if it is for another type, `0A000` if a sort
+    /// order is specified.
     pub(super) fn inverted_class(
         &self,
         method: InvertedMethod,

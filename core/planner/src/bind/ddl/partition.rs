@@ -85,8 +85,8 @@ impl DdlBinder<'_, '_> {
         Err(invalid_object(format!("table \"{}\" is not partitioned", table.name)))
     }
 
-    /// Gives the new `table` the columns of its `parent`, with the options in the column list `listed`.
-    /// Their types are placeholders.
+    /// Gives the new `table` the columns of its `parent`, with the options in the column list
+    /// `listed`. Their types are placeholders.
     pub(super) fn inherit_columns(
         &mut self,
         parent: &TableDef,

@@ -9,8 +9,8 @@ use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use super::DdlBinder;
 
 impl DdlBinder<'_, '_> {
-    /// Adds to `request`, an `ALTER TABLE` of `table`, the actions on the columns of its partitions.
-    /// `bind` returns all of the statement's actions for a partition.
+    /// Adds to `request`, an `ALTER TABLE` of `table`, the actions on the columns of its
+    /// partitions. `bind` returns all of the statement's actions for a partition.
     ///
     /// # Errors
     /// `42P16` or `42809` for an action that `ONLY` cannot limit to the table.

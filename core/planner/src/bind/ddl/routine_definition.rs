@@ -261,8 +261,8 @@ impl DdlBinder<'_, '_> {
         Ok(Ddl { temporary, rebuilds, ..Ddl::new(tag, request) })
     }
 
-    /// Returns the [statements](Ddl::rebuilds) that must follow if `new` replaces a function. An index
-    /// has a copy of an inlined body, or entries that the old body has computed.
+    /// Returns the [statements](Ddl::rebuilds) that must follow if `new` replaces a function. An
+    /// index has a copy of an inlined body, or entries that the old body has computed.
     fn index_rebuilds(&mut self, new: &FunctionDef) -> SqlResult<Vec<(UserId, String)>> {
         let catalog = self.context.catalog;
         let is_changed = |old: &Arc<FunctionDef>| {

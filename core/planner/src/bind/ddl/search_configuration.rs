@@ -165,8 +165,8 @@ impl DdlBinder<'_, '_> {
     }
 }
 
-/// Returns the stored form of `mapping`. Fails with `0A000` if it has the stemmer for Nepali, whose stop
-/// words differ from PostgreSQL's.
+/// Returns the stored form of `mapping`. Fails with `0A000` if it has the stemmer for Nepali, whose
+/// stop words differ from PostgreSQL's.
 fn stored_mapping(mapping: Mapping) -> SqlResult<String> {
     let mut chains = TokenKind::ALL.into_iter().filter_map(|(kind, ..)| mapping.get(kind));
     if chains.any(|chain| chain.last.name() == "nepali_stem") {

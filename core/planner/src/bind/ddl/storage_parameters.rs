@@ -12,7 +12,8 @@
 //! [column](ColumnDef::ROW_VERSION) behind `xmin`.
 //!
 //! PostgreSQL's own parameters tune its heap and autovacuum, so they are only recorded. Any other
-//! name is rejected, so that a misspelled parameter cannot silently select the default distribution.
+//! name is rejected, so that a misspelled parameter cannot silently select the default
+//! distribution.
 
 use basalt_ast::Ident;
 use basalt_base::{SqlError, SqlResult, SqlState};

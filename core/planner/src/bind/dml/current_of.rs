@@ -1,7 +1,7 @@
 //! The `WHERE` clause of `UPDATE` and `DELETE`, which can name the current row of a cursor.
 //!
-//! `WHERE CURRENT OF c` compares each column of the table's key with a call that asks the session for
-//! its value in the row that `c` has locked last. Users cannot call that function by its name.
+//! `WHERE CURRENT OF c` compares each column of the table's key with a call that asks the session
+//! for its value in the row that `c` has locked last. Users cannot call that function by its name.
 
 use std::sync::Arc;
 

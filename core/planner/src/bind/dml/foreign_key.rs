@@ -125,7 +125,8 @@ impl Binder<'_> {
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
-    /// Returns the ancestor from which `table` has inherited `key`, or `table` if the key is its own.
+    /// Returns the ancestor from which `table` has inherited `key`, or `table` if the key is its
+    /// own.
     fn declaring_table(&self, key: &ForeignKeyDef, table: &TableRef) -> SqlResult<TableRef> {
         let (mut root, mut oid) = (table.clone(), key.id.0);
         while let (Some(from), Some(parent)) =
@@ -136,10 +137,10 @@ impl Binder<'_> {
         Ok(root)
     }
 
-    /// Prepares for an action of `key` to make a change of this `kind` to the table at position `child`
-    /// in `found`. The action goes through the partitioned table that declares the key if that has
-    /// statement triggers, or if a row can move to another partition. Returns the further changes of
-    /// tables in `found` that it can then make.
+    /// Prepares for an action of `key` to make a change of this `kind` to the table at position
+    /// `child` in `found`. The action goes through the partitioned table that declares the key if
+    /// that has statement triggers, or if a row can move to another partition. Returns the further
+    /// changes of tables in `found` that it can then make.
     fn plan_routed_action(
         &mut self,
         key: &ForeignKeyDef,
@@ -171,8 +172,8 @@ impl Binder<'_> {
             .collect()
     }
 
-    /// Adds the leaves of the table at position `parent` in `found`, which `key` references. Returns
-    /// `None` if it is not partitioned.
+    /// Adds the leaves of the table at position `parent` in `found`, which `key` references.
+    /// Returns `None` if it is not partitioned.
     fn referenced_partitions(
         &mut self,
         key: &ForeignKeyDef,

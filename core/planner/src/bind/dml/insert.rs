@@ -45,7 +45,8 @@ impl Binder<'_> {
             Some(items) => {
                 let width = table.columns.len();
                 let mut row = ReturnedRow::new(scope, &target);
-                // Only an upsert can update a row. It passes `xmax` and the old row after the new one.
+                // Only an upsert can update a row. It passes `xmax` and the old row after the new
+                // one.
                 let updates = matches!(on_conflict, BoundConflict::Update { .. });
                 let old = |value| if updates { shifted(value, width + 1) } else { absent(value) };
                 self.add_row_version(&mut row, items, "old", old)?;
@@ -481,7 +482,8 @@ impl InsertTargets {
     }
 }
 
-/// Returns the plan of the complete `rows` of `table`, whose `listed` columns the statement supplies.
+/// Returns the plan of the complete `rows` of `table`, whose `listed` columns the statement
+/// supplies.
 ///
 /// If there are several rows, PostgreSQL computes the listed values of each from left to right, and
 /// then its defaults. A listed `currval` thus sees the default of the previous row.

@@ -10,11 +10,11 @@
 //!   ├── Scan s
 //!   └── Scan t
 //! ```
-//! The subqueries of a `WHEN` clause add columns to the joined row. Each is guarded, so that it runs
-//! only for the rows that reach it.
+//! The subqueries of a `WHEN` clause add columns to the joined row. Each is guarded, so that it
+//! runs only for the rows that reach it.
 //!
-//! With a `NOT MATCHED BY SOURCE` clause, the join is a full join, and the source gets a column that
-//! is NULL only if there is no source row.
+//! With a `NOT MATCHED BY SOURCE` clause, the join is a full join, and the source gets a column
+//! that is NULL only if there is no source row.
 
 use basalt_ast::{self as ast, MergeMatch};
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -159,8 +159,9 @@ impl Binder<'_> {
         Ok(BoundMerge { table, source, target_offset, checks, policies, clauses, returning })
     }
 
-    /// Binds the `RETURNING` list of a `MERGE` over the input that [`basalt_plan::Merge`] describes.
-    /// `scope` has the columns of the source, and from `target_offset` on those of the target.
+    /// Binds the `RETURNING` list of a `MERGE` over the input that [`basalt_plan::Merge`]
+    /// describes. `scope` has the columns of the source, and from `target_offset` on those of the
+    /// target.
     fn merge_returning(
         &mut self,
         items: &[ast::SelectItem],
@@ -182,7 +183,8 @@ impl Binder<'_> {
         self.returning(items, &row)
     }
 
-    /// Returns the join of `source` with the `target` rows by the condition `on` of the clause `at`.
+    /// Returns the join of `source` with the `target` rows by the condition `on` of the clause
+    /// `at`.
     fn merge_join(
         &mut self,
         kind: JoinKind,
@@ -207,8 +209,8 @@ impl Binder<'_> {
         Ok(without_columns(without_columns(joined, target_results), split..split + added))
     }
 
-    /// Applies the policies of `target` to the `source` of a `MERGE`, and returns the checks for the
-    /// actions of its `clauses`.
+    /// Applies the policies of `target` to the `source` of a `MERGE`, and returns the checks for
+    /// the actions of its `clauses`.
     fn secure_merge(
         &mut self,
         target: &DmlTarget,

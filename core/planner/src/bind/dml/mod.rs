@@ -192,7 +192,8 @@ impl Binder<'_> {
     /// Binds the default of a column as an expression that needs no plan around it.
     ///
     /// # Errors
-    /// `0A000` if it calls a function that runs a query. `usage` names the operation in the message.
+    /// `0A000` if it calls a function that runs a query. `usage` names the operation in the
+    /// message.
     pub(super) fn standalone_default(
         &mut self,
         column: &ColumnDef,
@@ -207,8 +208,9 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// Binds the default of a new column as the expression that fills the column in existing rows. A
-    /// function that runs a query is called instead of inlined, because no subquery can be planned.
+    /// Binds the default of a new column as the expression that fills the column in existing rows.
+    /// A function that runs a query is called instead of inlined, because no subquery can be
+    /// planned.
     pub(super) fn backfill_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
         let subqueries = self.subqueries.len();
         self.standalone_default(column, "ADD COLUMN").or_else(|_| {
@@ -225,8 +227,8 @@ impl Binder<'_> {
         value
     }
 
-    /// Binds the default of a column within the clause `at`, falling back to its domain's default and
-    /// then to NULL.
+    /// Binds the default of a column within the clause `at`, falling back to its domain's default
+    /// and then to NULL.
     pub(super) fn default_in(
         &mut self,
         column: &ColumnDef,

@@ -1,7 +1,7 @@
 //! Binding of `RETURNING`, including the tables `old` and `new` of PostgreSQL 18.
 //!
-//! The clause sees the columns of a [`ReturnedRow`], each of which stands for an expression over the
-//! row that the executor has at hand. Its subqueries become a [row query](super::row_query).
+//! The clause sees the columns of a [`ReturnedRow`], each of which stands for an expression over
+//! the row that the executor has at hand. Its subqueries become a [row query](super::row_query).
 
 use basalt_ast::{self as ast, Node, SelectItem, Span};
 use basalt_base::{SqlError, SqlResult};
@@ -92,8 +92,9 @@ fn mentions(items: &[SelectItem], name: &str) -> bool {
 }
 
 impl Binder<'_> {
-    /// Adds to `row` a copy of its target called `name`, which is `old` or `new`, if `items` need it.
-    /// `value` derives each column of the copy from that of the target. Returns whether it was added.
+    /// Adds to `row` a copy of its target called `name`, which is `old` or `new`, if `items` need
+    /// it. `value` derives each column of the copy from that of the target. Returns whether it was
+    /// added.
     ///
     /// Any other meaning of the name takes precedence, so that a statement that is valid in
     /// PostgreSQL 15 keeps its meaning, as one in a trigger function does.

@@ -22,8 +22,8 @@ use crate::bind::statement::BoundConflictUpdate;
 use crate::bind::{Binder, ExprBinder, OUTER_PARAM};
 
 impl Binder<'_> {
-    /// Completes a `DO UPDATE` action. The subqueries of its `assignments` are in `set`, and those of
-    /// its `condition` are in `filter`.
+    /// Completes a `DO UPDATE` action. The subqueries of its `assignments` are in `set`, and those
+    /// of its `condition` are in `filter`.
     pub(super) fn conflict_update(
         &mut self,
         mut assignments: Vec<(ColumnIndex, Expr)>,

@@ -12,9 +12,9 @@
 //! A view column that is not a column of the base table is *computed*. Such columns follow those of
 //! the base table in the statement's scope. They can be read, but not assigned.
 //!
-//! A statement reaches an existing row only if the conditions of all views hold for it. `UPDATE` and
-//! `DELETE` filter their scan. `ON CONFLICT DO UPDATE` finds its row through a unique key, so it
-//! checks that row and fails if a view hides it, as it does for a row that a policy hides.
+//! A statement reaches an existing row only if the conditions of all views hold for it. `UPDATE`
+//! and `DELETE` filter their scan. `ON CONFLICT DO UPDATE` finds its row through a unique key, so
+//! it checks that row and fails if a view hides it, as it does for a row that a policy hides.
 
 use std::sync::Arc;
 
@@ -104,8 +104,8 @@ impl DmlTarget {
         self.views.iter().any(|layer| !layer.subquery_items.is_empty())
     }
 
-    /// Returns the values of the computed columns, over the columns of the base table. They are only
-    /// placeholders if there are [subqueries](DmlTarget::has_subquery_columns).
+    /// Returns the values of the computed columns, over the columns of the base table. They are
+    /// only placeholders if there are [subqueries](DmlTarget::has_subquery_columns).
     pub fn computed_columns(&self) -> Vec<Expr> {
         let mut values = Vec::new();
         for mut value in self.views.iter().flat_map(|layer| &layer.computed).cloned() {
@@ -319,8 +319,8 @@ impl Binder<'_> {
         Ok(Logical::Project { input: Box::new(plan), exprs: kept.chain(computed).collect() })
     }
 
-    /// Returns a plan for one row of `values`, which start with the columns of `target`. The computed
-    /// ones among them are derived from those of the base table.
+    /// Returns a plan for one row of `values`, which start with the columns of `target`. The
+    /// computed ones among them are derived from those of the base table.
     pub(super) fn row_with_computed_columns(
         &mut self,
         target: &DmlTarget,
@@ -400,7 +400,8 @@ impl Binder<'_> {
         Ok((plan, target.protect(scope)))
     }
 
-    /// Binds the condition of the view `layer`, if it has one, over the relation that the view reads.
+    /// Binds the condition of the view `layer`, if it has one, over the relation that the view
+    /// reads.
     fn view_condition(
         &mut self,
         layer: &ViewLayer,
@@ -412,8 +413,8 @@ impl Binder<'_> {
         self.within_view(&layer.view, def, |binder| binder.condition(condition, at)).map(Some)
     }
 
-    /// Returns a test of the condition of the view `layer` on one row of the base table of `target`,
-    /// or `None` if the view has no condition.
+    /// Returns a test of the condition of the view `layer` on one row of the base table of
+    /// `target`, or `None` if the view has no condition.
     fn view_test(
         &mut self,
         target: &DmlTarget,

@@ -36,8 +36,9 @@ impl Binder<'_> {
         found
     }
 
-    /// Builds `left op right`, where `written` is the unbound right operand. A user-defined operator
-    /// applies if it has exactly the types of the operands, or if no built-in one accepts them.
+    /// Builds `left op right`, where `written` is the unbound right operand. A user-defined
+    /// operator applies if it has exactly the types of the operands, or if no built-in one accepts
+    /// them.
     pub(super) fn any_binary(
         &mut self,
         op: &Operator,
@@ -100,8 +101,8 @@ impl Binder<'_> {
         self.refuse_user_operator(&Operator::new("="), operands, construct)
     }
 
-    /// Applies the user-defined cast to `text`, if there is one, to a `value` that `||` will convert
-    /// to text in order to join it with an operand of the type `other`.
+    /// Applies the user-defined cast to `text`, if there is one, to a `value` that `||` will
+    /// convert to text in order to join it with an operand of the type `other`.
     fn concatenated(&mut self, value: Expr, other: SqlType) -> SqlResult<Expr> {
         let ty = value.ty();
         let is_text = |ty: SqlType| ty == SqlType::Unknown || ty.info().category == 'S';
@@ -188,8 +189,8 @@ impl Binder<'_> {
         self.context.catalog.aliases().into_iter().find(applies)
     }
 
-    /// Applies the user-defined cast from the type of `value` to `ty`, if there is one that `context`
-    /// allows. Otherwise returns `value` as it is.
+    /// Applies the user-defined cast from the type of `value` to `ty`, if there is one that
+    /// `context` allows. Otherwise returns `value` as it is.
     pub(super) fn with_user_cast(
         &mut self,
         value: Expr,

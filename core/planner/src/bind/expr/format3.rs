@@ -12,8 +12,8 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the text that stands for a call of `function` without arguments in a cluster of `format`,
-/// or `None` if the function itself can be called.
+/// Returns the text that stands for a call of `function` without arguments in a cluster of
+/// `format`, or `None` if the function itself can be called.
 pub(super) fn substitute(function: &str, format: FormatVersion) -> Option<String> {
     let column = match function {
         _ if format > FormatVersion(3) => return None,

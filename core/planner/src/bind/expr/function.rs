@@ -308,8 +308,8 @@ impl Binder<'_> {
         self.with_transaction_ids(value, at)
     }
 
-    /// Fails with `0A000` if the built-in function `name` would change fields of its first argument,
-    /// and that has a domain with constraints. `written` are the unbound forms of `args`.
+    /// Fails with `0A000` if the built-in function `name` would change fields of its first
+    /// argument, and that has a domain with constraints. `written` are the unbound forms of `args`.
     pub(super) fn check_populated_type(
         &mut self,
         name: &str,
@@ -343,8 +343,8 @@ impl Binder<'_> {
         self.access.effects.reads_connection |= basalt_expr::reads_connection(name);
     }
 
-    /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed. Returns `None`
-    /// for any other call.
+    /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed.
+    /// Returns `None` for any other call.
     fn variadic_text_call(&mut self, name: &str, args: &[Expr]) -> SqlResult<Option<Expr>> {
         let is_computed = |array: &Expr| {
             array.ty().element().is_some()

@@ -757,7 +757,8 @@ impl Binder<'_> {
         let input = self.operand(input, at)?;
         let list = list.iter().map(|element| self.operand(element, at));
         let mut list = list.collect::<SqlResult<Vec<Expr>>>()?;
-        // PostgreSQL gives several literals the type of the input, but compares a single one as it is.
+        // PostgreSQL gives several literals the type of the input, but compares a single one as it
+        // is.
         let mut literals = list.iter().filter(|element| element.ty() == SqlType::Unknown);
         if let (Some(literal), None) = (literals.next(), literals.next()) {
             let op = Operator::new(if negated { "<>" } else { "=" });

@@ -1,8 +1,8 @@
 //! Checks of the literals of OID alias types, such as `'t'::regclass`, in a new stored definition.
 //!
-//! PostgreSQL resolves such a literal once. Basalt [stores the OID](crate::bind::resolved_tree) if it
-//! can, and otherwise looks the name up at each use. A name may stay only if it cannot come to mean
-//! another object: that of a built-in object, or one that the catalog rewrites at a rename.
+//! PostgreSQL resolves such a literal once. Basalt [stores the OID](crate::bind::resolved_tree) if
+//! it can, and otherwise looks the name up at each use. A name may stay only if it cannot come to
+//! mean another object: that of a built-in object, or one that the catalog rewrites at a rename.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::namespaces::PUBLIC_NAMESPACE;

@@ -29,9 +29,9 @@ impl Binder<'_> {
         check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(row)), ty })
     }
 
-    /// Returns a condition that is true if `row` is NULL or its fields satisfy their domains, and that
-    /// otherwise fails. The column definitions of `alias` give the domains of an anonymous row. Returns
-    /// `None` if there is nothing to check.
+    /// Returns a condition that is true if `row` is NULL or its fields satisfy their domains, and
+    /// that otherwise fails. The column definitions of `alias` give the domains of an anonymous
+    /// row. Returns `None` if there is nothing to check.
     pub(in crate::bind) fn field_check(
         &mut self,
         row: &Expr,

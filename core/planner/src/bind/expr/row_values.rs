@@ -51,8 +51,8 @@ impl Binder<'_> {
         parts.iter().map(|part| self.expr(part, at)).collect::<SqlResult<_>>().map(Some)
     }
 
-    /// Binds a whole-row reference to the table `name` of this query or an outer one. Returns `None`
-    /// if there is no such table. `span` locates the reference.
+    /// Binds a whole-row reference to the table `name` of this query or an outer one. Returns
+    /// `None` if there is no such table. `span` locates the reference.
     pub(super) fn whole_row(
         &mut self,
         schema: Option<&str>,

@@ -1,7 +1,7 @@
 //! User-defined text search configurations in the calls of text search functions.
 //!
-//! Indexes and generated columns are computed without the catalog. The binder therefore replaces the
-//! name of a configuration with a constant that [contains its mapping](MAPPING_OID). A stored
+//! Indexes and generated columns are computed without the catalog. The binder therefore replaces
+//! the name of a configuration with a constant that [contains its mapping](MAPPING_OID). A stored
 //! definition refers to it as it would to an inlined function, and thus follows a rename:
 //!
 //! ```text
@@ -38,8 +38,8 @@ fn literal_name(expr: &ast::Expr) -> Option<&str> {
 }
 
 impl Binder<'_> {
-    /// Returns the user-defined configuration that `name` means, or `None` if it is built in or does
-    /// not exist.
+    /// Returns the user-defined configuration that `name` means, or `None` if it is built in or
+    /// does not exist.
     pub(in crate::bind) fn user_configuration(
         &self,
         name: &QualifiedName,

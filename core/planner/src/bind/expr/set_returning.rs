@@ -451,8 +451,8 @@ fn is_uncorrelated_volatile(exprs: &[&Expr]) -> bool {
     exprs.iter().any(|expr| expr.is_volatile()) && !exprs.iter().any(|expr| expr.reads_columns())
 }
 
-/// Joins `left` with the rows of a function call, whose columns `append` adds to the rows of a plan.
-/// With `runs_once`, all rows of `left` share one evaluation of the call.
+/// Joins `left` with the rows of a function call, whose columns `append` adds to the rows of a
+/// plan. With `runs_once`, all rows of `left` share one evaluation of the call.
 fn join_call(left: Logical, runs_once: bool, append: impl FnOnce(Logical) -> Logical) -> Logical {
     if !runs_once || left.is_one_row() {
         return append(left);

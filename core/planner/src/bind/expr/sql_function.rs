@@ -75,7 +75,8 @@ pub(in crate::bind) struct NamedCall<'q> {
 }
 
 impl Binder<'_> {
-    /// Returns the built-in routines and the user-defined functions called `name`, in search path order.
+    /// Returns the built-in routines and the user-defined functions called `name`, in search path
+    /// order.
     pub(in crate::bind) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
         if let Some(def) = name.oid().and_then(|oid| catalog.function_by_oid(oid)) {
@@ -859,8 +860,8 @@ pub(super) fn set_result_domains(rows: &mut BoundQuery, def: &FunctionDef) {
     }
 }
 
-/// Returns the SQL function that is equivalent to `def`, if that is an immutable PL/pgSQL function of
-/// the form `BEGIN RETURN expression; END`.
+/// Returns the SQL function that is equivalent to `def`, if that is an immutable PL/pgSQL function
+/// of the form `BEGIN RETURN expression; END`.
 pub(super) fn as_sql_function(def: &FunctionDef) -> Option<FunctionDef> {
     fn after<'t>(keyword: &str, text: &'t str) -> Option<&'t str> {
         let (word, rest) = text.trim_start().split_at_checked(keyword.len())?;

@@ -49,8 +49,8 @@ pub(in crate::bind) struct OuterScope {
     /// The columns of this scope that the subquery references, each with the parameter that carries
     /// it.
     pub arguments: Vec<CorrelatedParam>,
-    /// The aggregates in the subquery that belong to this scope's query, each with its parameter. `None`
-    /// if the subquery is in `FROM`.
+    /// The aggregates in the subquery that belong to this scope's query, each with its parameter.
+    /// `None` if the subquery is in `FROM`.
     pub aggregates: Option<Vec<(Expr, AggregateCall)>>,
     /// The parameter and arguments of each `GROUPING(…)` call that belongs to this scope's query.
     pub groupings: Vec<(Expr, Vec<Expr>)>,
@@ -193,8 +193,8 @@ impl Binder<'_> {
     }
 
     /// Binds a subquery with `bind`, so that a grouping key matches its copies, which have the same
-    /// `text`. If it is uncorrelated and `at` [knows](ExprBinder::known_subqueries) that text, returns
-    /// the earlier result. Other copies are [merged](ExprBinder::dedup_marks) later.
+    /// `text`. If it is uncorrelated and `at` [knows](ExprBinder::known_subqueries) that text,
+    /// returns the earlier result. Other copies are [merged](ExprBinder::dedup_marks) later.
     pub(super) fn shared(
         &mut self,
         text: impl FnOnce() -> String,
@@ -403,9 +403,9 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds a test of whether a condition holds for any row of `query`. It is NULL if the condition is
-    /// never true but sometimes NULL. `condition` builds it from `values`, which are expressions of the
-    /// clause `at`, and the columns of the query.
+    /// Binds a test of whether a condition holds for any row of `query`. It is NULL if the
+    /// condition is never true but sometimes NULL. `condition` builds it from `values`, which are
+    /// expressions of the clause `at`, and the columns of the query.
     pub(super) fn any_row(
         &mut self,
         values: Vec<Expr>,
@@ -435,7 +435,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// Returns the correlated parameter that carries `value`, adding one to `arguments` if necessary.
+    /// Returns the correlated parameter that carries `value`, adding one to `arguments` if
+    /// necessary.
     pub(in crate::bind) fn pass_argument(
         &mut self,
         value: Expr,
@@ -662,8 +663,8 @@ fn renumber_marks(expr: &mut Expr, new_indexes: &[usize]) {
 }
 
 impl PendingMark {
-    /// Returns whether one evaluation can serve both subqueries, because they are copies of a key, or
-    /// not volatile and identical apart from the numbering of their correlated parameters.
+    /// Returns whether one evaluation can serve both subqueries, because they are copies of a key,
+    /// or not volatile and identical apart from the numbering of their correlated parameters.
     fn is_same(&mut self, other: &PendingMark) -> bool {
         let values = |mark: &PendingMark| {
             mark.arguments.iter().map(|argument| argument.value.clone()).collect::<Vec<Expr>>()

@@ -203,7 +203,8 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the index of `xmax` in `scope`, if that is the scope of an `INSERT`'s `RETURNING` clause.
+/// Returns the index of `xmax` in `scope`, if that is the scope of an `INSERT`'s `RETURNING`
+/// clause.
 fn xmax_position(scope: &Scope) -> Option<usize> {
     let last = scope.columns.len().checked_sub(1)?;
     let column = &scope.columns[last];

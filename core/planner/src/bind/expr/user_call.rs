@@ -164,8 +164,8 @@ impl Binder<'_> {
         (at.clause == "WHERE" || at.clause.starts_with("JOIN")) && !self.in_branch
     }
 
-    /// Wraps a [fixed](is_fixed) `value` in a subquery, so that it is evaluated once and an index can
-    /// look it up.
+    /// Wraps a [fixed](is_fixed) `value` in a subquery, so that it is evaluated once and an index
+    /// can look it up.
     pub(super) fn evaluated_once(
         &mut self,
         value: Expr,

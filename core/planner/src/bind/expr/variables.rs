@@ -186,7 +186,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Fails with 0A000 in a stored definition, where `ROW(t.*)` would gain the columns that `t` does.
+    /// Fails with 0A000 in a stored definition, where `ROW(t.*)` would gain the columns that `t`
+    /// does.
     fn check_star_in_row(&self) -> SqlResult<()> {
         if self.resolution.is_some() && (self.stores_body || !self.forbids_inlining) {
             return Err(SqlError::unsupported("ROW(table.*) in a stored definition")

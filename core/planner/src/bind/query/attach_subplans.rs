@@ -131,8 +131,8 @@ impl ExprBinder<'_> {
         found
     }
 
-    /// Returns the number of columns that follow the windows' results and that vary with the rows of
-    /// set-returning functions.
+    /// Returns the number of columns that follow the windows' results and that vary with the rows
+    /// of set-returning functions.
     pub(super) fn expanded_column_count(&mut self) -> usize {
         let stages = mark_stages(&mut self.marks);
         self.set_calls.len() + stages.iter().filter(|of| **of == MarkStage::AmongSets).count()
@@ -164,7 +164,8 @@ impl ExprBinder<'_> {
         on: &mut Expr,
     ) -> SqlResult<((Logical, Logical), usize)> {
         let split = left.width();
-        // Each subquery is evaluated before the join, when the other side's columns are not available.
+        // Each subquery is evaluated before the join, when the other side's columns are not
+        // available.
         let is_left = |mark: &mut PendingMark| {
             let guard = mark.guard.take();
             let is_left =
@@ -281,9 +282,9 @@ impl ExprBinder<'_> {
 }
 
 impl Binder<'_> {
-    /// Returns the rows of `inner`, the nullable side of an outer join, that satisfy the condition `on` of the
-    /// clause `at` for one row of the other side. `columns` are those of `inner` in the scope of the
-    /// clause. The other side's values are added to `arguments`.
+    /// Returns the rows of `inner`, the nullable side of an outer join, that satisfy the condition
+    /// `on` of the clause `at` for one row of the other side. `columns` are those of `inner` in the
+    /// scope of the clause. The other side's values are added to `arguments`.
     pub(in crate::bind) fn rows_matching_outer_row(
         &mut self,
         inner: Logical,
@@ -433,8 +434,8 @@ fn mark_stages(marks: &mut [PendingMark]) -> Vec<MarkStage> {
     stages
 }
 
-/// Returns the conditions of `guard` that read only `columns`, or `None` if it has none. A condition
-/// that can fail is omitted after any other one, which may have protected it.
+/// Returns the conditions of `guard` that read only `columns`, or `None` if it has none. A
+/// condition that can fail is omitted after any other one, which may have protected it.
 fn guard_within(guard: Expr, columns: &Range<usize>) -> Option<Expr> {
     let (mut kept, mut has_omitted) = (Vec::new(), false);
     for condition in guard.conjuncts() {

@@ -700,7 +700,8 @@ impl Binder<'_> {
                 return Ok((Logical::Project { input: Box::new(filtered), exprs: columns }, scope));
             }
             if kind == JoinKind::Left && at.has_mark_on_both_sides(left_width) {
-                // The condition becomes a filter of the nullable side, which is scanned for each outer row.
+                // The condition becomes a filter of the nullable side, which is scanned for each
+                // outer row.
                 if flipped {
                     left = self.rows_matching_outer_row(
                         left,
@@ -935,8 +936,8 @@ fn function(factor: &TableFactor) -> SqlResult<Option<TableFunction<'_>>> {
 }
 
 /// Builds a right join from `join`, the left join with swapped inputs, followed by a projection of
-/// `columns`. Both `columns` and the join conditions refer to the original order: left columns, then
-/// right columns.
+/// `columns`. Both `columns` and the join conditions refer to the original order: left columns,
+/// then right columns.
 fn right_join(mut join: Join, mut columns: Vec<Expr>) -> Logical {
     let (left_width, right_width) = (join.right.width(), join.left.width());
     for expr in join.on.iter_mut().chain(&mut columns) {

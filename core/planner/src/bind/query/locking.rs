@@ -75,8 +75,9 @@ impl Binder<'_> {
         }
     }
 
-    /// Checks the locking clauses of a `SELECT` against its `FROM` items in `scope`. Returns whether
-    /// it locks its own rows, instead of locking none or leaving that to an enclosing query.
+    /// Checks the locking clauses of a `SELECT` against its `FROM` items in `scope`. Returns
+    /// whether it locks its own rows, instead of locking none or leaving that to an enclosing
+    /// query.
     pub(super) fn check_locking(
         &self,
         scope: &Scope,
@@ -150,9 +151,9 @@ impl Binder<'_> {
     }
 }
 
-/// Exempts from validation the scans of `queue` in the `EXISTS` and `NOT EXISTS` conditions of `plan`,
-/// which claims rows of that table with `SKIP LOCKED`. Such a condition reads the rows that other
-/// workers are claiming, which would otherwise conflict although they are skipped.
+/// Exempts from validation the scans of `queue` in the `EXISTS` and `NOT EXISTS` conditions of
+/// `plan`, which claims rows of that table with `SKIP LOCKED`. Such a condition reads the rows that
+/// other workers are claiming, which would otherwise conflict although they are skipped.
 fn exempt_existence_tests(plan: &mut Logical, queue: TableId, is_in_test: bool) {
     let has_test = match plan {
         Logical::Scan(Scan {
@@ -228,7 +229,8 @@ fn expose(plan: &mut Logical, catalog: &dyn Catalog) -> SqlResult<Vec<LockedTabl
     }
 }
 
-/// Implements [`expose`] for a node that outputs the columns of its first input, followed by others.
+/// Implements [`expose`] for a node that outputs the columns of its first input, followed by
+/// others.
 fn expose_extended(plan: &mut Logical, catalog: &dyn Catalog) -> SqlResult<Vec<LockedTable>> {
     let first = plan.inputs_mut().swap_remove(0);
     let start = first.width();

@@ -1,7 +1,7 @@
 //! Subqueries in the clauses that have no input row, such as `LIMIT` or a frame offset.
 //!
-//! A correlated subquery or `IN (SELECT …)` needs a `Mark` node, and so a row to which it can append
-//! its result. The clause's value is therefore computed first, and passed as a parameter:
+//! A correlated subquery or `IN (SELECT …)` needs a `Mark` node, and so a row to which it can
+//! append its result. The clause's value is therefore computed first, and passed as a parameter:
 //!
 //! ```text
 //!   SELECT a FROM t LIMIT (SELECT n FROM u WHERE k = $outer)
@@ -40,8 +40,8 @@ impl Prelude {
 }
 
 impl Binder<'_> {
-    /// Returns `value`, which is the whole clause `at`, as an expression that needs no input row. If
-    /// it has pending subqueries, that is the parameter of a new entry of `preludes`.
+    /// Returns `value`, which is the whole clause `at`, as an expression that needs no input row.
+    /// If it has pending subqueries, that is the parameter of a new entry of `preludes`.
     ///
     /// # Errors
     /// `42P10` if a subquery reads a column of the clause's own query.
@@ -66,8 +66,9 @@ impl Binder<'_> {
         Ok(param)
     }
 
-    /// Returns an expression with the result of `value` that may be evaluated repeatedly. If `value`
-    /// is volatile, that is the parameter of a new entry of `preludes`, which runs after the others.
+    /// Returns an expression with the result of `value` that may be evaluated repeatedly. If
+    /// `value` is volatile, that is the parameter of a new entry of `preludes`, which runs after
+    /// the others.
     pub(super) fn prelude_if_volatile(&mut self, value: Expr, preludes: &mut Vec<Prelude>) -> Expr {
         if !value.is_volatile() {
             return value;

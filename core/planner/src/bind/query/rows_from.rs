@@ -1,5 +1,6 @@
-//! Binding of `ROWS FROM (f(), g())`, which returns the rows of several functions side by side. Like
-//! the calls in a select list, they are expanded in lockstep, and shorter results are padded with NULL.
+//! Binding of `ROWS FROM (f(), g())`, which returns the rows of several functions side by side.
+//! Like the calls in a select list, they are expanded in lockstep, and shorter results are padded
+//! with NULL.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CaseArm, Expr};
@@ -12,8 +13,8 @@ use crate::bind::expr::set_returning::{TableFunction, output_names};
 use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder, SET_COLUMN, Scope};
 
 impl Binder<'_> {
-    /// Binds the functions in `call` for each row of `left`, whose columns are `scope`. Returns a plan
-    /// that appends their columns to those rows, and the appended columns.
+    /// Binds the functions in `call` for each row of `left`, whose columns are `scope`. Returns a
+    /// plan that appends their columns to those rows, and the appended columns.
     pub(in crate::bind) fn rows_from(
         &mut self,
         call: &TableFunction<'_>,

@@ -1,5 +1,6 @@
 //! `pg_describe_object` and `pg_identify_object`, which name the objects in `pg_depend` (PostgreSQL
-//! manual, "Object Information and Addressing Functions"). An object that does not exist gives NULL.
+//! manual, "Object Information and Addressing Functions"). An object that does not exist gives
+//! NULL.
 
 use basalt_base::{SqlError, SqlResult, TableId, UserId};
 use basalt_catalog::access::DefaultAcl;

@@ -7,8 +7,8 @@ use basalt_types::schema::TableRef;
 use super::RingFunctions;
 use crate::pg_catalog::visible_indexes;
 
-/// The size of an empty index in PostgreSQL, which monitoring queries divide by. It is also the whole
-/// size of a primary key's index, whose entries are the table's rows.
+/// The size of an empty index in PostgreSQL, which monitoring queries divide by. It is also the
+/// whole size of a primary key's index, whose entries are the table's rows.
 const EMPTY_INDEX_BYTES: u64 = 8_192;
 /// The size of a database without tables. It is never 0 in PostgreSQL, so queries divide by it too.
 const EMPTY_DATABASE_BYTES: u64 = 8_192;
@@ -41,8 +41,8 @@ impl RingFunctions<'_> {
         Some(Ok(Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))))
     }
 
-    /// Returns the total size of `databases`, which includes the `pg_total_relation_size` of each of
-    /// their tables.
+    /// Returns the total size of `databases`, which includes the `pg_total_relation_size` of each
+    /// of their tables.
     pub(super) fn size_of_databases(&self, databases: impl Iterator<Item = DatabaseId>) -> Datum {
         let mut bytes = 0;
         for database in databases {

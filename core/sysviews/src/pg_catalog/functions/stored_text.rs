@@ -45,8 +45,8 @@ impl RingFunctions<'_> {
         )
     }
 
-    /// Returns the name of the object `oid` of an installed extension, qualified unless the extension's
-    /// schema is on the search path.
+    /// Returns the name of the object `oid` of an installed extension, qualified unless the
+    /// extension's schema is on the search path.
     pub(super) fn member_display_name(&self, oid: u32) -> Option<String> {
         self.ring.catalog.extension_of(oid)?;
         let name = crate::pg_catalog::extensions::member_name(oid)?;

@@ -1,7 +1,7 @@
 //! The type `ltree`: a path of labels, such as `Top.Science.Astronomy`.
 //!
-//! A path is stored with the byte 1 in place of each dot. That byte is less than those of any label,
-//! so stored paths sort label by label.
+//! A path is stored with the byte 1 in place of each dot. That byte is less than those of any
+//! label, so stored paths sort label by label.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{Charging, charge, retain};

@@ -24,7 +24,8 @@ pub struct Word<'t> {
 }
 
 impl<'t> Word<'t> {
-    /// Returns the word at the start of `text` with its length in bytes, or `None` if there is none.
+    /// Returns the word at the start of `text` with its length in bytes, or `None` if there is
+    /// none.
     fn leading(text: &'t str) -> SqlResult<Option<(Word<'t>, usize)>> {
         let label = leading_label(text)?;
         let after = &text[label.len()..];
@@ -92,7 +93,8 @@ impl<'t> Level<'t> {
             || self.words.iter().any(|word| word.matches(label)) != self.is_negated
     }
 
-    /// Returns the words of which every matching path has one, or nothing if there are no such words.
+    /// Returns the words of which every matching path has one, or nothing if there are no such
+    /// words.
     pub(super) fn required_words(&self) -> &[Word<'t>] {
         if self.is_negated || self.counts().0 == 0 { &[] } else { &self.words }
     }
@@ -207,8 +209,8 @@ impl<'t> Pattern<'t> {
         self.levels.iter().charging(40).map(Level::to_string).collect::<Vec<_>>().join(".")
     }
 
-    /// Returns whether the pattern matches the whole path that consists of `labels`. It takes time in
-    /// proportion to the product of their lengths.
+    /// Returns whether the pattern matches the whole path that consists of `labels`. It takes time
+    /// in proportion to the product of their lengths.
     pub fn matches(&self, labels: &[&str]) -> bool {
         // The ascending numbers of labels that the levels so far can match.
         let mut ends = vec![0_usize];

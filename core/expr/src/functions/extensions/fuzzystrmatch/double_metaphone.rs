@@ -1,4 +1,5 @@
-//! Double Metaphone, which gives a name a code for its usual pronunciation and one for an alternative.
+//! Double Metaphone, which gives a name a code for its usual pronunciation and one for an
+//! alternative.
 //!
 //! Source: L. Philips, "The Double Metaphone Search Algorithm", 2000.
 
@@ -43,8 +44,8 @@ pub(super) fn codes(text: &str) -> [String; 2] {
 }
 
 impl Cursor<'_> {
-    /// Returns whether one of `choices`, which are separated by bars, starts `offset` letters after the
-    /// position.
+    /// Returns whether one of `choices`, which are separated by bars, starts `offset` letters after
+    /// the position.
     fn has(&self, offset: isize, choices: &str) -> bool {
         let rest = self.at.checked_add_signed(offset).and_then(|at| self.word.get(at..));
         rest.is_some_and(|rest| {

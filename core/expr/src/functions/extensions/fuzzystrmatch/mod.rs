@@ -1,7 +1,8 @@
 //! The edit distances and phonetic codes of `fuzzystrmatch`.
 //!
 //! Applications store phonetic codes, so they must equal PostgreSQL's. Its Soundex and Metaphone
-//! differ from those of other libraries, and its Levenshtein distance has a cost for each operation.
+//! differ from those of other libraries, and its Levenshtein distance has a cost for each
+//! operation.
 
 mod double_metaphone;
 
@@ -142,7 +143,8 @@ fn letter_text(letter: u8) -> &'static str {
     &"ABCDEFGHIJKLMNOPQRSTUVWXYZ"[at..=at]
 }
 
-/// Returns the code of the letters at the start of `rest`, which follows `before`, and their number.
+/// Returns the code of the letters at the start of `rest`, which follows `before`, and their
+/// number.
 fn next_sound(before: &[u8], rest: &[u8]) -> (&'static str, usize) {
     let back = |count: usize| before.len().checked_sub(count).map_or(0, |at| before[at]);
     let is_before_vowel = rest.get(1).is_some_and(|next| b"AEIOU".contains(next));

@@ -295,7 +295,8 @@ fn pump(
     }
 }
 
-/// Returns the literal packet for the first argument, in a compressed packet if `options` ask for one.
+/// Returns the literal packet for the first argument, in a compressed packet if `options` ask for
+/// one.
 fn contents(args: &[Datum], options: &Options) -> SqlResult<Vec<u8>> {
     let (kind, plaintext): (u8, Cow<'_, [u8]>) = match &args[0] {
         Datum::Text(text) => {
@@ -370,8 +371,8 @@ fn session_cipher(
     }
 }
 
-/// Decrypts the body of a data packet and checks its integrity. Returns the packets that it contains.
-/// All failures give the same error, so that none reveals anything about the plaintext.
+/// Decrypts the body of a data packet and checks its integrity. Returns the packets that it
+/// contains. All failures give the same error, so that none reveals anything about the plaintext.
 fn unseal(cipher: &dyn Cipher, mut body: Vec<u8>) -> SqlResult<Vec<u8>> {
     let Some((&mut 1, sealed)) = body.split_first_mut() else { return Err(corrupt()) };
     feedback(cipher, sealed, Direction::Decrypt);
