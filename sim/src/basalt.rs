@@ -433,17 +433,3 @@ fn times(identity: &NodeConfig) -> Times {
         drain_timeout: default.drain_timeout,
     }
 }
-
-#[test]
-fn relayed_request_is_a_call() {
-    use basalt_core::message::Envelope;
-    use basalt_core::runtime::Lane;
-    let relayed = |body| {
-        let (from, to, mut bytes) = ("n3".into(), "n2".into(), Vec::new());
-        Msg::new(1, body).encode(&mut bytes);
-        Msg::new(1, Body::Envelope(Envelope { from, to, lane: Lane::Fast, message: bytes.into() }))
-    };
-    let kind = RequestKind::Ring { entry: "entry".into() };
-    assert!(Basalt::is_call(&relayed(Body::Request(Request { id: 1, boot: None, kind }))));
-    assert!(!Basalt::is_call(&relayed(Body::Verify { request: 1 })));
-}

@@ -11,7 +11,7 @@
 //! of the `feed` workload or with a snapshot of the [shared tables](crate::workload::shared).
 
 mod backup;
-mod dump;
+pub mod dump;
 mod live_copy;
 mod relay;
 pub mod target;

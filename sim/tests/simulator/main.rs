@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
+mod basalt;
 mod check_accounts;
 mod check_acknowledged_writes;
 mod check_bucket_ownership;
@@ -26,6 +27,7 @@ mod check_waivers;
 mod clock;
 mod comparison;
 mod comparison_accepted;
+mod copies_dump;
 mod copies_target;
 mod disk;
 mod disk_content;

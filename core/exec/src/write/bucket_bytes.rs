@@ -17,7 +17,7 @@ const BLOCK_BYTES_MAX: usize = 32 << 10;
 /// The largest size in bytes of an extent with several rows.
 const EXTENT_BYTES_MAX: usize = 4 << 10;
 /// The size of a bucket as a multiple of its next extent, which limits the unused space.
-const EXTENT_DIVISOR: usize = 4;
+pub const EXTENT_DIVISOR: usize = 4;
 
 /// The source of the extents of several buckets.
 #[derive(Default)]
@@ -66,10 +66,10 @@ impl Span {
 /// The extents of one bucket.
 #[derive(Default)]
 pub struct BucketBytes {
-    closed: Vec<Bytes>,
+    pub closed: Vec<Bytes>,
     /// The extent after the closed ones, to which bytes are appended.
-    open: BytesMut,
-    closed_bytes: usize,
+    pub open: BytesMut,
+    pub closed_bytes: usize,
 }
 
 impl BucketBytes {
@@ -115,23 +115,5 @@ impl BucketBytes {
             return Bytes::new();
         }
         self.closed[span.extent as usize].slice(span.range())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rows_of_a_bucket_are_adjacent_and_leave_little_space_unused() {
-        let mut source = ExtentSource::default();
-        let mut buckets: Vec<BucketBytes> = (0..8).map(|_| BucketBytes::default()).collect();
-        for row in 0..8_000 {
-            let bucket = &mut buckets[row % 8];
-            bucket.push(&[row as u8; 100], &mut source);
-            let unused = bucket.open.capacity() - bucket.open.len();
-            assert!(unused <= bucket.closed_bytes / EXTENT_DIVISOR, "row {row}");
-        }
-        assert!(buckets.iter().all(|bucket| bucket.closed.len() < 60));
     }
 }

@@ -25,7 +25,7 @@
 //! | `change_list`, `transition_tables` | the changes that are kept for the end of the statement |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
-mod bucket_bytes;
+pub mod bucket_bytes;
 pub(crate) mod change_list;
 pub mod change_map;
 pub mod change_order;
