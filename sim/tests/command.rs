@@ -1,0 +1,40 @@
+//! Tests the exit statuses of the `basalt-sim` command, on which scripts rely.
+//!
+//! This test belongs to the simulator's own package, unlike the others in this directory. Cargo
+//! builds a package's programs only for its own integration tests, and `.ci/run` uses the simulator
+//! that `cargo test` has built.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+fn simulator(arguments: &str) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_basalt-sim"))
+        .args(arguments.split(' '))
+        .current_dir(env!("CARGO_TARGET_TMPDIR"))
+        .output()
+        .expect("the simulator starts")
+}
+
+#[test]
+fn clean_run_exits_with_0() {
+    let output = simulator("run --seed 1 --with lists,calm --without paced");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
+#[test]
+fn failed_check_exits_with_1_and_writes_a_bundle() {
+    let bundles = Path::new(env!("CARGO_TARGET_TMPDIR")).join("failed-check");
+    let _ = std::fs::remove_dir_all(&bundles);
+    // This is the example in the guide to testing.
+    let example = "run --seed 1 --with lists --without paced --canary CommitUnvalidated";
+    let output = simulator(&format!("{example} --shrink-seconds 0 --bundles failed-check"));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(bundles.read_dir().expect("the directory exists").count(), 1);
+}
+
+#[test]
+fn usage_error_exits_with_64() {
+    for arguments in ["sweep --seeds many", "run --plan missing.json"] {
+        assert_eq!(simulator(arguments).status.code(), Some(64), "{arguments}");
+    }
+}
