@@ -59,9 +59,11 @@ fn statements_larger_than_memory_are_atomic() {
         session.expect(&format!("{} {upsert}", insert("1000")), "INSERT 0 300");
         session.expect(&format!("{} {upsert}", insert("299")), "ERROR 21000");
         session.expect("update t set v = 1 from t o where o.id = t.id + 1", "UPDATE 599");
-        // The keys are checked after each batch, so this fails as it does in PostgreSQL.
-        session.expect("update t set id = id + 1", "ERROR 23505");
+        // As in a small statement, the keys need to be unique only at the end.
+        session.expect("update t set id = least(id + 1, 600)", "ERROR 23505");
         session.expect("select count(*), min(id), max(id) from t", "600 | 1 | 600");
+        session.expect("update t set id = id + 1", "UPDATE 600");
+        session.expect("select count(*), min(id), max(id) from t", "600 | 2 | 601");
         session.expect("begin isolation level read committed; update t set v = 0", "UPDATE 600");
         session.run("rollback");
         session.world.check_stores();
