@@ -66,7 +66,7 @@ pub(super) async fn serve(
     };
     let arguments = match &request.mode {
         ExecutionMode::Batch(_) => {
-            return boxed(|| batch::serve(instance, request, &statements, id, interrupt)).await;
+            return boxed(|| batch::serve(instance, request, statements, id, interrupt)).await;
         }
         ExecutionMode::Single => None,
         ExecutionMode::Routine { arguments } => Some(arguments.clone()),

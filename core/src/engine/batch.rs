@@ -315,7 +315,7 @@ impl<'a> Batch<'a> {
         assert!(is_complete, "a request that has not been encoded has its templates");
         let served = async {
             match resolve_all(instance, &request, interrupt).await {
-                Ok(statements) => serve(instance, &request, &statements, id, interrupt).await,
+                Ok(statements) => serve(instance, &request, statements, id, interrupt).await,
                 Err(error) => ResponseKind::Failed(error),
             }
         };
@@ -405,13 +405,16 @@ impl State {
 pub async fn serve(
     instance: &InstanceHandle,
     request: &ForwardedRequest,
-    statements: &[ResolvedStatement],
+    statements: Vec<ResolvedStatement>,
     write_id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let ExecutionMode::Batch(share) = &request.mode else { unreachable!("a batch is served") };
     let term = instance.borrow().replicas.leading_term().ok();
-    match run_share(instance, request, share, statements, interrupt).await {
+    let ended = run_share(instance, request, share, &statements, interrupt).await;
+    // Other batches can reuse the guest sessions while this one waits for the log.
+    drop(statements);
+    match ended {
         // In another term, the log index could name another entry.
         Ok(_) if instance.borrow().replicas.leading_term().ok() != term => {
             ResponseKind::Failed(transaction_lost())

@@ -52,13 +52,15 @@ pub use crate::cluster_clock::{ClockCorrection, ClockReading};
 const REQUEST: u8 = 4;
 const RESPONSE: u8 = 5;
 
-/// The typical encoded sizes, in bytes, of a request for a statement without its parameters, of the
-/// progress of its transaction, of the ID of a write, and of a response without its rows.
-const STATEMENT_BYTES: usize = 44;
+/// The typical encoded sizes, in bytes, of a statement and of its execution in a batch without their
+/// parameters, of the progress of a transaction, of the ID of a write, and of a response without
+/// its rows.
+const STATEMENT_BYTES: usize = 22;
+const EXECUTION_BYTES: usize = 3;
 const PROGRESS_BYTES: usize = 32;
 const WRITE_ID_BYTES: usize = 20;
 const RESULT_BYTES: usize = 32;
-/// The typical encoded sizes, in bytes, of any other request without its fields, of a small
+/// The typical encoded sizes, in bytes, of a request without its fields, of a small
 /// response, and of an [`OutcomeNotice`].
 const REQUEST_BYTES: usize = 24;
 const RESPONSE_BYTES: usize = 16;
@@ -197,7 +199,7 @@ impl Body {
         matches!(self, Body::Request(_) | Body::Response(_))
     }
 
-    /// Returns the approximate encoded size of a single statement that is named by its handle, of a
+    /// Returns the approximate encoded size of statements that are named by their handles, of a
     /// step of a commit, or of their responses. Returns `None` for any other body, and if a rare
     /// field could make it much larger.
     #[inline]
@@ -208,6 +210,7 @@ impl Body {
                 ResponseKind::Rows { rows, details: None, .. } => {
                     Some(RESULT_BYTES + rows.first.len())
                 }
+                ResponseKind::Payload(payload) => Some(RESPONSE_BYTES + payload.len()),
                 ResponseKind::Done
                 | ResponseKind::Prepared { .. }
                 | ResponseKind::FinalVote(_)
@@ -263,12 +266,9 @@ impl Body {
 fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
     match kind {
         RequestKind::Execute(request) if request.omits_templates => {
-            let (ExecutionMode::Single, [statement]) = (&request.mode, &*request.statements) else {
-                return None;
-            };
-            let is_plain = statement.channels.is_empty() && statement.sequences.is_none();
-            let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
-            is_plain.then_some(STATEMENT_BYTES + progress + statement.parameters.bytes())
+            let statements: Option<usize> =
+                request.statements.iter().map(estimated_statement_bytes).sum();
+            Some(REQUEST_BYTES + statements? + estimated_mode_bytes(&request.mode))
         }
         RequestKind::Write { request, .. } => {
             Some(WRITE_ID_BYTES + estimated_request_bytes(request)?)
@@ -282,6 +282,29 @@ fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
             Some(REQUEST_BYTES + notices.len() * NOTICE_BYTES)
         }
         _ => None,
+    }
+}
+
+/// Returns the [estimated size](Body::estimated_bytes) of `statement` without its template.
+#[inline]
+fn estimated_statement_bytes(statement: &ForwardedStatement) -> Option<usize> {
+    let is_plain = statement.channels.is_empty()
+        && statement.sequences.as_ref().is_none_or(|values| *values == Default::default());
+    let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
+    is_plain.then_some(STATEMENT_BYTES + progress + statement.parameters.bytes())
+}
+
+/// Returns the [estimated size](Body::estimated_bytes) of the fields of `mode`.
+#[inline]
+fn estimated_mode_bytes(mode: &ExecutionMode) -> usize {
+    match mode {
+        ExecutionMode::Single => 0,
+        ExecutionMode::Routine { arguments } => arguments.len(),
+        ExecutionMode::Batch(batch) => {
+            let size = |execution: &BatchExecution| EXECUTION_BYTES + execution.parameters.bytes();
+            let executions: usize = batch.executions.iter().map(size).sum();
+            executions + batch.prepare.as_ref().map_or(0, |_| PROGRESS_BYTES)
+        }
     }
 }
 

@@ -31,11 +31,11 @@ use basalt_core::internals::{
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
-    Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope, ExecutionMode,
-    FollowerRequest, ForwardedRequest, ForwardedStatement, GroupReport, Hello, Join, JoinReply,
-    Lookup, LookupKind, LookupResult, Msg, Parameters, QuerySnapshot, ReadIndex, Report, Request,
-    RequestKind, Response, ResponseKind, ShardRequest, Signal, SignalOutcome, SnapshotCoverage,
-    SnapshotPosition, StatementTemplate, WaitingSession,
+    BatchExecution, Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope,
+    ExecutionMode, FollowerRequest, ForwardedBatch, ForwardedRequest, ForwardedStatement,
+    GroupReport, Hello, Join, JoinReply, Lookup, LookupKind, LookupResult, Msg, Parameters,
+    QuerySnapshot, ReadIndex, Report, Request, RequestKind, Response, ResponseKind, ShardRequest,
+    Signal, SignalOutcome, SnapshotCoverage, SnapshotPosition, StatementTemplate, WaitingSession,
 };
 
 /// The tag of a request on the wire.
@@ -601,6 +601,46 @@ fn messages_round_trip() {
     round_trip_value(&QuerySnapshot::Transaction { opened_by: 300 });
     round_trip_value(&SnapshotPosition { at: Timestamp(1 << 62), term: Term(300) });
     round_trip_value(&ReadIndex { index: LogIndex(9), term: Term(3), catalog: CatalogVersion(7) });
+}
+
+#[test]
+fn sizes_of_statements_and_results_are_estimated_without_encoding() {
+    let values = [basalt_types::Datum::Int4(7), basalt_types::Datum::Int4(8)];
+    let parameters = Parameters::encode(&[SqlType::Int4; 2], &values).unwrap();
+    let statement = ForwardedStatement {
+        handle: Some(u64::MAX),
+        template: None,
+        parameters: parameters.clone(),
+        backend_pid: 77,
+        statement_time: None,
+        channels: Vec::new(),
+        transaction: None,
+        sequences: Some(Default::default()),
+        random_seed: None,
+        sequence_values: Default::default(),
+        follower: None,
+        inbox: None,
+        formats: None,
+    };
+    let execution = BatchExecution { position: 0, statement: 0, parameters };
+    let batch = ForwardedBatch { executions: vec![execution; 20], shares: 1, prepare: None };
+    let routine = ExecutionMode::Routine { arguments: vec![0; 100].into() };
+    let requests = [
+        ForwardedRequest::new(GroupId(1), statement.clone(), ExecutionMode::Single),
+        ForwardedRequest::new(GroupId(1), statement.clone(), routine),
+        ForwardedRequest::batch(GroupId(1), vec![statement; 5], batch),
+    ];
+    let requests = requests.map(|request| {
+        let kind = RequestKind::Execute(ForwardedRequest { omits_templates: true, ..request });
+        Body::Request(Request { id: 1 << 62, boot: Some(BootId(9)), kind })
+    });
+    let kind = ResponseKind::Payload(vec![0; 300].into());
+    for body in requests.into_iter().chain([Body::Response(Response { id: 1 << 62, kind })]) {
+        let estimated = body.estimated_bytes().expect("the size is estimated");
+        let mut encoded = Vec::new();
+        Msg::new(1, body).encode(&mut encoded);
+        assert!(estimated.abs_diff(encoded.len()) < encoded.len() / 4, "{estimated} bytes");
+    }
 }
 
 proptest! {
