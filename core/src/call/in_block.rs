@@ -193,7 +193,7 @@ pub async fn serve(
                 interrupt.check()?;
             }
             let result = RoutedResult::new(routine_context, output);
-            Ok(response(&instance.borrow(), &transaction, result))
+            response(&instance.borrow(), &transaction, result).map(ResponseKind::Payload)
         })
         .await
     };
@@ -253,13 +253,14 @@ fn run(
     Ok(output)
 }
 
-/// Returns the encoded [`BlockResponse`] for a statement that has ended in `transaction`.
-fn response(state: &State, transaction: &Transaction, result: RoutedResult) -> ResponseKind {
+/// Returns the encoded [`BlockResponse`] for a statement that has ended in `transaction`. Fails if
+/// it is too large, and the session then returns to the start of the statement.
+fn response(state: &State, transaction: &Transaction, result: RoutedResult) -> SqlResult<Bytes> {
     let known = transaction.definitions.borrow();
-    ResponseKind::Payload(encode(&BlockResponse {
+    routed_statement::encode_response(&BlockResponse {
         result,
         progress: transaction.delegated_progress(state.replicas.own_group()),
         definitions: known.as_ref().map_or_else(Vec::new, |known| known.reads.keys()),
         is_large: needs_several_entries(state, transaction.id()),
-    }))
+    })
 }

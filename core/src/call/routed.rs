@@ -31,8 +31,8 @@ use bytes::Bytes;
 
 use super::in_block;
 use super::routed_statement::{
-    RoutedResult, accept, accept_error, check_runnable, delegation_key, describe, loses_severity,
-    needs_session, run,
+    RoutedResult, accept, accept_error, check_runnable, delegation_key, describe, encode_response,
+    loses_severity, needs_session, run,
 };
 use crate::engine::InstanceEngine;
 use crate::errors::{no_leader, outcome_unknown};
@@ -300,12 +300,8 @@ fn failure(
     }
     let (sequences, error) = (routine_context.context.sequences.borrow().clone(), Some(error));
     let notices = notices.into_iter().map(|notice| notice.message).collect();
-    ResponseKind::Payload(encode(&RoutedResult {
-        notices,
-        sequences,
-        error,
-        ..RoutedResult::default()
-    }))
+    encode_response(&RoutedResult { notices, sequences, error, ..RoutedResult::default() })
+        .map_or_else(ResponseKind::Failed, ResponseKind::Payload)
 }
 
 /// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a
@@ -354,7 +350,7 @@ fn attempt(
     }
     let has_written = transaction.has_written();
     let result = RoutedResult::new(routine_context, Ok(output));
-    let result = encode(&RoutedResult { has_written, ..result });
+    let result = encode_response(&RoutedResult { has_written, ..result })?;
     if !has_written {
         return routine_context.commit_durably().map(|()| ResponseKind::Payload(result));
     }

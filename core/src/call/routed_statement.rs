@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, wire_struct};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, limits, wire_struct};
 use basalt_exec::{BoundedRows, CommandTag};
 use basalt_parser::ForwardMode;
 use basalt_plan::{Plan, Prepared};
 use basalt_plugin_runtime as plugin;
+use basalt_routine::payload::encode;
 use basalt_routine::{RoutineContext, is_fatal};
 use basalt_session::follower_reads::ReadPreference;
 use basalt_session::{Call, Notice, SessionSequences, Tag, runner};
@@ -147,9 +148,25 @@ pub(super) fn describe(
     arguments: Bytes,
 ) -> Option<RequestKind> {
     let mut statement = forward::describe(instance, group, call, &SideEffects::default()).ok()?;
+    let bytes = call.prepared.text.len() + statement.parameters.bytes() + arguments.len();
+    if bytes > limits::FORWARDED_BYTES_MAX {
+        return None;
+    }
     statement.sequences = Some(call.context.sequences.borrow().clone());
     let mode = ExecutionMode::Routine { arguments };
     Some(RequestKind::Execute(ForwardedRequest::new(group, statement, mode)))
+}
+
+/// Encodes the `response` to a routed statement that has not committed.
+///
+/// # Errors
+/// [`SqlError::bucket_not_owned`] if its output parameters, notices and error do not fit in a
+/// message, which the network would drop.
+pub(super) fn encode_response(response: &impl Wire) -> SqlResult<Bytes> {
+    let encoded = encode(response);
+    (encoded.len() <= limits::FORWARDED_BYTES_MAX)
+        .then_some(encoded)
+        .ok_or_else(SqlError::bucket_not_owned)
 }
 
 /// Applies a leader's `result` of `call` to its session, and returns the result of

@@ -65,6 +65,9 @@ use crate::wait::{self, respond_when_committed, unless_interrupted};
 
 /// The maximum size of the texts of the different statements in a batch, in bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of the parameters of all executions in a batch, in bytes. Each execution has
+/// its own copy of a routine's variable, so together they could exceed the size of a message.
+const PARAMETER_BYTES_MAX: usize = 1 << 20;
 
 /// A leader's response to its share of a batch.
 #[derive(Default)]
@@ -187,7 +190,7 @@ impl<'a> Batch<'a> {
     /// Adds `statements` up to the first that cannot join the batch, and returns the requests.
     pub async fn divide(&mut self, statements: &'a [BoundStatement]) -> BTreeMap<GroupId, Share> {
         let (mut shares, mut plans) = (BTreeMap::<_, Share>::new(), BTreeMap::new());
-        let (mut is_repeatable, mut text_bytes) = (true, 0);
+        let (mut is_repeatable, mut text_bytes, mut parameter_bytes) = (true, 0, 0);
         for (position, BoundStatement { prepared, params }) in (0..).zip(statements) {
             charge_statement(self.instance).await;
             let call = Call { prepared, params, context: self.context, interrupt: self.interrupt };
@@ -197,6 +200,10 @@ impl<'a> Batch<'a> {
             effects.batch_group.set(if shares.contains_key(&own) { Some(own) } else { last });
             let Some(group) = self.instance.borrow().batch_route(&call, &effects) else { break };
             let Ok(parameters) = Parameters::encode(&prepared.params, params) else { break };
+            parameter_bytes += parameters.bytes();
+            if parameter_bytes > PARAMETER_BYTES_MAX {
+                break;
+            }
             let spreads = self.calls.first().is_some_and(|(first, _)| *first != group);
             // At READ COMMITTED, a leader would refuse to read concurrently with the others.
             let must_read_in_order =
