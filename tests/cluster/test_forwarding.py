@@ -84,3 +84,11 @@ def test_error_that_exceeds_a_message_is_reported(db):
     with pytest.raises(psycopg.errors.RaiseException):
         db.execute(f"SELECT fails({LARGE})")
     assert db.execute("SELECT n FROM t").fetchone() == (2,)
+
+
+def test_statement_reads_remote_rows_and_the_views_of_its_session(db):
+    db.execute("PREPARE one AS SELECT 1; DECLARE two CURSOR WITH HOLD FOR SELECT 2")
+    query = "SELECT id, name FROM t, pg_prepared_statements WHERE name = 'one'"
+    assert db.execute(query).fetchall() == [(1, "one")]
+    update = "UPDATE t SET n = (SELECT count(*) FROM pg_cursors WHERE name = 'two') RETURNING n"
+    assert db.execute(update).fetchall() == [(1,)]

@@ -84,8 +84,8 @@ pub struct Attempts {
     /// Whether the statement is a primary key lookup.
     pub is_point: bool,
     pub may_use_followers: bool,
-    /// Whether the statement must not be forwarded, because it has no text or has effects that a
-    /// lost response would hide.
+    /// Whether the statement must not be forwarded, because it has no text, reads the state of its
+    /// session, or has effects that a lost response would hide.
     pub is_unforwardable: bool,
     /// Whether the statement is an autocommit write. Only such a write is unsafe to repeat, because
     /// those of a transaction are buffered until it commits.

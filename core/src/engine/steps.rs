@@ -9,6 +9,7 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
+use basalt_session::runner::reads_session_views;
 use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
 
 use super::dispatch::Outcome::{
@@ -139,6 +140,7 @@ pub(super) async fn run(
         may_use_followers: followers.is_some(),
         is_unforwardable: access.effects.has_lasting_effects
             || access.effects.reads_connection
+            || reads_session_views(call.prepared)
             || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
         now: began,

@@ -173,7 +173,7 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
 
 /// Returns whether the statement reads `pg_prepared_statements` or `pg_cursors`.
 #[inline]
-pub(crate) fn reads_session_views(prepared: &Prepared) -> bool {
+pub fn reads_session_views(prepared: &Prepared) -> bool {
     let is_view =
         |table: &TableId| table.0 < TableId::FIRST_USER.0 && SESSION_TABLE_OIDS.contains(&table.0);
     prepared.access.relations.reads.iter().any(is_view)
