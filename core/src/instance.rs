@@ -250,6 +250,7 @@ impl Instance {
             }
         }
         let state = &mut *self.state.borrow_mut();
+        incoming::send_released(state);
         state.rpc.flush_frames(&mut state.env, &state.replicas);
         let disk = state.env.disk.clone();
         // A clean shutdown has recorded where the WAL ends.

@@ -7,15 +7,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
-use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_runtime::Mono;
 pub use basalt_runtime::futures::{boxed, join, suspend_once, with_background, with_timeout};
 pub use basalt_session::unless_interrupted;
 
-use super::state::InstanceHandle;
+use super::state::{InstanceHandle, State};
 use crate::deadline::WaitAllowance;
 use crate::message::ResponseKind;
 use crate::phase::Phase;
+use crate::transport::held_responses::{EntryRole, HeldResponse};
 
 /// The default delay between retries, for example when looking for a leader.
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -118,17 +118,14 @@ pub async fn respond_when_committed(
     index: Option<LogIndex>,
     response: ResponseKind,
 ) -> ResponseKind {
-    let waiting = {
-        let state = &mut *instance.borrow_mut();
-        let spawner = state.env.spawner.clone();
-        let shard = state.replicas.shard.as_mut();
-        index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
-    };
-    let Some(waiting) = waiting else { return response };
-    match waiting.await {
-        Some(EntryOutcome::Committed) => response,
-        _ => ResponseKind::NotLeader(None),
-    }
+    let held = hold(&mut instance.borrow_mut(), index, response);
+    held.release().await
+}
+
+/// Holds `response` as [`respond_when_committed`] does, without waiting for it.
+#[inline]
+pub fn hold(state: &mut State, index: Option<LogIndex>, response: ResponseKind) -> HeldResponse {
+    HeldResponse::new(&state.env, &mut state.replicas, index, EntryRole::Repeatable, response)
 }
 
 /// Calls `start` now and after every `interval`, and returns the output of the first of its futures

@@ -1,28 +1,26 @@
 //! The life of a request from another instance, from its arrival to its response.
 //!
-//! Requests start in the order of their arrival, whenever no task is ready. Most statements end in
-//! the turn in which they start, and need no task, keepalive or cancellation. Any other request
-//! continues in a task, which is polled before the next request starts:
+//! Requests start in the order of their arrival, whenever no task is ready. Most statements, lookups
+//! and steps of commits end at once, or wait only for the log. Any other request continues in a
+//! task, which is polled before the next request starts:
 //!
 //! ```text
-//!   arrived ─► start_next ─┬► a statement that has ended ───────────────────────► response
-//!                          ├► a statement that waits for a commit ─► task ──────► response
-//!                          └► any other request ───────────────────► task ──────► response
+//!   arrived ─► start_next ─┬► it has ended ──────────────────────────────────────► response
+//!                          ├► it waits for a log entry ─► queue ─► send_released ─► response
+//!                          └► any other request ────────► task ──────────────────► response
 //! ```
 //! The queue of arrivals is empty at the end of every turn.
 
-use std::rc::Rc;
+use basalt_runtime::{Completion, Lane, PeerAddr, Resolver};
+use basalt_session::InterruptReason;
 
-use basalt_runtime::{Completion, Lane, PeerAddr};
-use basalt_session::{Interrupt, InterruptReason};
-
-use super::{dispatch, statements};
+use super::{dispatch, statements, try_dispatch};
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind};
 use crate::monitor::activity::is_large_report;
 use crate::query::forward::guest_statement::{self, Progress};
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
-use crate::transport::inflight_requests::{self, InflightKey};
+use crate::transport::inflight_requests::{self, Caller};
 use crate::wait::{boxed, with_background};
 
 /// The number of arrivals for which the queue keeps room between turns.
@@ -34,25 +32,43 @@ pub fn start_next(instance: &InstanceHandle) -> bool {
     // A client's statement is admitted like that of a local session.
     let forwarded = request.kind.forwarded();
     let is_admitted = forwarded.is_none() || instance.borrow().env.scheduler.try_admit(0);
-    let progress = forwarded
-        .filter(|_| is_admitted)
-        .and_then(|forwarded| statements::try_start(instance, forwarded, request.kind.write_id()));
+    let progress = match forwarded {
+        Some(_) if !is_admitted => None,
+        Some(forwarded) => statements::try_start(instance, forwarded, request.kind.write_id()),
+        // The task of a retransmitted request keeps its response for the copies.
+        None if is_retransmitted(&instance.borrow(), &request.kind) => None,
+        None => try_dispatch(&mut instance.borrow_mut(), &request.kind).map(Progress::from),
+    };
     let state = &mut *instance.borrow_mut();
     match progress {
         Some(Progress::Ended(kind)) => {
-            let body = Body::Response(Response { id: request.id, kind });
-            state.rpc.add_to_frame(&mut state.env, &state.replicas, from, body, Urgency::EndOfTurn);
+            let response = Response { id: request.id, kind };
+            send(state, from, response, request.kind.response_may_be_deferred());
+        }
+        Some(Progress::Committing(held, None)) => {
+            let caller = register(state, from, &request, None);
+            state.rpc.held_responses.push(caller, held);
         }
         Some(progress) => {
-            let call = IncomingCall::register(instance, state, from, request.id);
+            let call = IncomingCall::register(instance, state, from, &request);
             state.env.spawner.spawn(finish_statement(call, Box::new(progress)));
         }
         None => {
-            let call = IncomingCall::register(instance, state, from, request.id);
+            let call = IncomingCall::register(instance, state, from, &request);
             state.env.spawner.spawn(handle_request(call, request.kind, is_admitted));
         }
     }
     true
+}
+
+/// Sends the held responses whose log entries have an outcome. It must be called in each turn, after
+/// the log has advanced.
+#[inline]
+pub fn send_released(state: &mut State) {
+    while let Some((caller, response)) = state.rpc.held_responses.pop_released() {
+        let response = end(state, &caller, response);
+        respond(state, caller, response);
+    }
 }
 
 /// Gives each request that has arrived a task, so that it can be interrupted or outlast the turn.
@@ -69,7 +85,7 @@ pub fn spawn_request(
     from: PeerAddr,
     request: Request,
 ) {
-    let call = IncomingCall::register(instance, state, from, request.id);
+    let call = IncomingCall::register(instance, state, from, &request);
     let is_admitted = request.kind.forwarded().is_none();
     state.env.spawner.spawn(handle_request(call, request.kind, is_admitted));
 }
@@ -82,56 +98,73 @@ fn next_arrival(state: &mut State) -> Option<(PeerAddr, Request)> {
     state.rpc.arrived.pop_front()
 }
 
-/// A request that a task executes. Its caller gets keepalives, and can interrupt it.
+fn is_retransmitted(state: &State, kind: &RequestKind) -> bool {
+    kind.is_retransmitted(|id| state.replicas.has_open_draft(id))
+}
+
+/// A request that a task executes.
 struct IncomingCall {
     instance: InstanceHandle,
-    from: PeerAddr,
-    id: u64,
-    key: InflightKey,
-    interrupt: Rc<Interrupt>,
-    /// Ends when `interrupt` is raised.
+    caller: Caller,
+    /// Ends when the caller's interrupt is raised.
     interrupted: Completion<()>,
 }
 
 impl IncomingCall {
-    /// Registers the request `id` from the peer `from`. This precedes the first poll of its task,
-    /// because a cancellation can arrive in the same turn.
+    /// Registers `request` from the peer `from`. This precedes the first poll of its task, because
+    /// a cancellation can arrive in the same turn.
     fn register(
         instance: &InstanceHandle,
         state: &mut State,
         from: PeerAddr,
-        id: u64,
+        request: &Request,
     ) -> IncomingCall {
         let (interrupted, waker) = state.env.spawner.completion();
-        let (key, interrupt) = state.rpc.inflight.begin(&from, id, state.env.now.mono, waker);
-        IncomingCall { instance: instance.clone(), from, id, key, interrupt, interrupted }
+        let caller = register(state, from, request, Some(waker));
+        IncomingCall { instance: instance.clone(), caller, interrupted }
     }
+}
 
-    /// Ends the request, and returns the response to send in place of `response`.
-    fn end(&self, response: ResponseKind) -> ResponseKind {
-        let state = &mut *self.instance.borrow_mut();
-        let response = inflight_requests::retryable_if_disconnected(response, &self.interrupt);
-        if self.interrupt.reason() == Some(InterruptReason::Disconnected)
-            && matches!(response, ResponseKind::NotLeader(_))
-        {
-            // The caller assumes that the request had no effect, but it may have buffered writes.
-            state.abort_transactions_of(&self.from);
-        }
-        response
+/// Registers `request`, so that its caller at `address` gets keepalives and can interrupt it. An
+/// interrupt resolves the `waker` of its task, if it has one.
+fn register(
+    state: &mut State,
+    address: PeerAddr,
+    request: &Request,
+    waker: Option<Resolver<()>>,
+) -> Caller {
+    let (id, may_defer) = (request.id, request.kind.response_may_be_deferred());
+    let (key, interrupt) = state.rpc.inflight.begin(&address, id, state.env.now.mono, waker);
+    Caller { address, id, key, interrupt, may_defer }
+}
+
+/// Ends the request of `caller`, and returns the response to send in place of `response`.
+fn end(state: &mut State, caller: &Caller, response: ResponseKind) -> ResponseKind {
+    let response = inflight_requests::retryable_if_disconnected(response, &caller.interrupt);
+    if caller.interrupt.reason() == Some(InterruptReason::Disconnected)
+        && matches!(response, ResponseKind::NotLeader(_))
+    {
+        // The caller assumes that the request had no effect, but it may have buffered writes.
+        state.abort_transactions_of(&caller.address);
     }
+    response
+}
 
-    /// Sends the response `kind`. If `may_defer` is set, a success can wait for a later frame.
-    fn respond(self, kind: ResponseKind, may_defer: bool) {
-        let State { rpc, env, replicas, .. } = &mut *self.instance.borrow_mut();
-        rpc.inflight.end(self.key);
-        let is_deferred = may_defer && matches!(kind, ResponseKind::Done);
-        let lane = lane_of(&kind);
-        let body = Body::Response(Response { id: self.id, kind });
-        if is_deferred {
-            rpc.add_to_frame(env, replicas, self.from, body, Urgency::Deferred);
-        } else {
-            rpc.send(env, replicas, self.from, lane, body);
-        }
+/// Sends the response `kind` to `caller`, and removes its request.
+fn respond(state: &mut State, caller: Caller, kind: ResponseKind) {
+    state.rpc.inflight.end(caller.key);
+    send(state, caller.address, Response { id: caller.id, kind }, caller.may_defer);
+}
+
+/// Sends `response` to the peer `to`. If `may_defer` is set, a success can wait for a later frame.
+#[inline]
+fn send(state: &mut State, to: PeerAddr, response: Response, may_defer: bool) {
+    let State { rpc, env, replicas, .. } = state;
+    let is_deferred = may_defer && matches!(response.kind, ResponseKind::Done);
+    let urgency = if is_deferred { Urgency::Deferred } else { Urgency::EndOfTurn };
+    match lane_of(&response.kind) {
+        Lane::Fast => rpc.add_to_frame(env, replicas, to, Body::Response(response), urgency),
+        lane => rpc.send(env, replicas, to, lane, Body::Response(response)),
     }
 }
 
@@ -157,9 +190,7 @@ async fn wake_on(interrupted: &mut Completion<()>) -> std::convert::Infallible {
 
 /// Executes the request `kind`, after its admission unless it `is_admitted`, and responds to it.
 async fn handle_request(mut call: IncomingCall, kind: RequestKind, is_admitted: bool) {
-    let may_defer = kind.response_may_be_deferred();
-    let is_retransmitted =
-        kind.is_retransmitted(|id| call.instance.borrow().replicas.has_open_draft(id));
+    let is_retransmitted = is_retransmitted(&call.instance.borrow(), &kind);
     if !is_admitted {
         let admitted = {
             let env = &mut call.instance.borrow_mut().env;
@@ -170,19 +201,22 @@ async fn handle_request(mut call: IncomingCall, kind: RequestKind, is_admitted: 
             admitted.await;
         }
     }
-    let running = dispatch(&call.instance, kind, &call.interrupt);
+    let running = dispatch(&call.instance, kind, &call.caller.interrupt);
     let response = with_background(running, wake_on(&mut call.interrupted)).await;
-    let response = call.end(response);
+    let (state, caller) = (&mut *call.instance.borrow_mut(), call.caller);
+    let response = end(state, &caller, response);
     if is_retransmitted {
-        call.instance.borrow_mut().rpc.request_dedup.keep_response(&call.from, call.id, &response);
+        state.rpc.request_dedup.keep_response(&caller.address, caller.id, &response);
     }
-    call.respond(response, may_defer);
+    respond(state, caller, response);
 }
 
 /// Continues a statement that has made `progress`, and responds to it.
 async fn finish_statement(mut call: IncomingCall, progress: Box<Progress>) {
-    let running = boxed(|| guest_statement::finish(&call.instance, *progress, &call.interrupt));
+    let interrupt = &call.caller.interrupt;
+    let running = boxed(|| guest_statement::finish(&call.instance, *progress, interrupt));
     let response = with_background(running, wake_on(&mut call.interrupted)).await;
-    let response = call.end(response);
-    call.respond(response, false);
+    let state = &mut *call.instance.borrow_mut();
+    let response = end(state, &call.caller, response);
+    respond(state, call.caller, response);
 }

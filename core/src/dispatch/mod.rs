@@ -10,11 +10,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use basalt_base::codec::CodecError;
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
+use basalt_base::{
+    CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TransactionProgress,
+};
 use basalt_cluster::RingEntry;
 use basalt_consensus::raft::{MemberChange, ProposeError};
 use basalt_session::Interrupt;
-use basalt_shard::txn::receipts::Receipt;
+use basalt_shard::txn::receipts::{Receipt, WriteId};
 use bytes::Bytes;
 
 use self::follower::snapshot_position;
@@ -29,6 +31,7 @@ use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::HeldResponse;
 use crate::txn::commit::forwarded_write::reject_outdated_write;
 use crate::txn::commit::{self, forwarded_write};
 use crate::txn::reads::follower_read_index;
@@ -107,8 +110,7 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::Commit { group, transaction: progress, catalog } => {
-            let receipt = write_id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
-            let request = commit::CommitRequest { progress, catalog, receipt };
+            let request = commit_request(progress, catalog, write_id);
             boxed(|| commit::handle_commit(instance, group, request, interrupt)).await
         }
         RequestKind::RollBack { transaction, .. } => {
@@ -235,6 +237,43 @@ pub async fn dispatch(
             boxed(|| signals::receive(instance, pid, &signal, interrupt)).await
         }
     }
+}
+
+/// Executes a lookup or a step of a commit as [`dispatch`] does, without a task. Returns `None` for
+/// any other request, if it would have to wait for anything but the log, or if it would be refused
+/// before it reaches its handler.
+fn try_dispatch(state: &mut State, kind: &RequestKind) -> Option<HeldResponse> {
+    let (write_id, kind) = match kind {
+        RequestKind::Write { id, request, .. } => (Some(*id), &**request),
+        kind => (None, kind),
+    };
+    let (RequestKind::Shard { group, .. } | RequestKind::Commit { group, .. }) = *kind else {
+        return None;
+    };
+    if !state.serves_group(group)
+        || write_id.is_some_and(|id| reject_outdated_write(&state.replicas, id).is_some())
+        || basalt_runtime::buggify!("serve: a lookup or a step of a commit starts in a task")
+    {
+        return None;
+    }
+    match kind {
+        RequestKind::Shard { request, .. } => shard::try_handle_request(state, request),
+        RequestKind::Commit { transaction, catalog, .. } => {
+            let request = commit_request(*transaction, *catalog, write_id);
+            commit::try_handle_commit(state, group, &request)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the request to commit a transaction, with a receipt if it has a `write_id`.
+fn commit_request(
+    progress: TransactionProgress,
+    catalog: Option<CatalogVersion>,
+    write_id: Option<WriteId>,
+) -> commit::CommitRequest {
+    let receipt = write_id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
+    commit::CommitRequest { progress, catalog, receipt }
 }
 
 fn is_leader_of(instance: &InstanceHandle, group: GroupId) -> bool {

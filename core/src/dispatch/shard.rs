@@ -1,20 +1,21 @@
 //! Passes each [`ShardRequest`] to the code that handles it on a replica set's leader.
 
-use basalt_base::{SqlError, TransactionId};
+use basalt_base::{GroupId, SqlError, Timestamp, TransactionId, TransactionProgress};
 use basalt_session::Interrupt;
 
 use crate::feed::source::inherit_feed;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
-use crate::state::InstanceHandle;
-use crate::txn::commit::participant::{prepare, report_decision, resolve_outcome};
-use crate::txn::commit::{self, one_round, outcomes};
+use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::HeldResponse;
+use crate::txn::commit::participant::{prepare, prepare_at_once, report_decision, resolve_outcome};
+use crate::txn::commit::{self, one_round, outcomes, try_roll_back};
 use crate::txn::locks::{freeze, migration_gate};
 use crate::txn::remote::apply;
-use crate::txn::remote::remote_read::{ReadMode, read};
+use crate::txn::remote::remote_read::{ReadMode, read, read_at_once};
 use crate::txn::snapshots::global_snapshot;
-use crate::wait::{boxed, respond_when_committed};
+use crate::wait::{boxed, hold, respond_when_committed};
 
 /// Returns the transaction that `request` opens on this leader, unless it is open already.
 fn opened_transaction(request: &ShardRequest) -> Option<TransactionId> {
@@ -27,6 +28,74 @@ fn opened_transaction(request: &ShardRequest) -> Option<TransactionId> {
         | ShardRequest::OpenSnapshot { transaction } => Some(transaction.id),
         ShardRequest::PinBuckets { transaction } => Some(*transaction),
         _ => None,
+    }
+}
+
+/// Executes a lookup or a step of a commit as [`handle_request`] does. Returns `None` for any other
+/// request, and if it would have to wait for anything but the log.
+pub(super) fn try_handle_request(
+    state: &mut State,
+    request: &ShardRequest,
+) -> Option<HeldResponse> {
+    if opened_transaction(request).is_some_and(|id| state.admission().holds_for_successor(id)) {
+        return None;
+    }
+    match request {
+        ShardRequest::Read { transaction, columns, lookups, .. }
+            if try_roll_back(state, *transaction) =>
+        {
+            read_at_once(state, *transaction, lookups, ReadMode::Checked(columns))
+        }
+        ShardRequest::ReadUnchecked { transaction, mode, lookups, .. }
+            if try_roll_back(state, *transaction) =>
+        {
+            read_at_once(state, *transaction, lookups, ReadMode::Unchecked(*mode))
+        }
+        ShardRequest::Prepare { transaction, primary, offer }
+            if try_roll_back(state, *transaction) =>
+        {
+            prepare_at_once(state, *transaction, *primary, offer.as_ref())
+        }
+        ShardRequest::Validate { transaction } if try_roll_back(state, *transaction) => {
+            Some(validate(state, *transaction))
+        }
+        ShardRequest::Decide { transaction, others, clock } => {
+            Some(decide(state, *transaction, others.clone(), *clock))
+        }
+        ShardRequest::Outcomes(notices) => Some(match outcomes::apply(state, notices) {
+            Ok(index) => hold(state, index, ResponseKind::Done),
+            Err(error) => ResponseKind::Failed(error).into(),
+        }),
+        _ => None,
+    }
+}
+
+/// Validates the reads of `transaction`, and responds with this replica set's clock.
+fn validate(state: &mut State, transaction: TransactionProgress) -> HeldResponse {
+    if let Err(error) = state.validate(transaction) {
+        return ResponseKind::Failed(error).into();
+    }
+    // The validation may depend on uncommitted entries, so respond only after they commit.
+    let (index, clock) = (state.replicas.last_uncommitted_index(), state.current_stamp());
+    hold(state, index, ResponseKind::Stamp(clock))
+}
+
+/// Decides the prepared `transaction` as its primary, and responds with the decision.
+fn decide(
+    state: &mut State,
+    transaction: TransactionId,
+    others: Vec<GroupId>,
+    clock: Timestamp,
+) -> HeldResponse {
+    if !state.is_shard_leader() {
+        return ResponseKind::NotLeader(None).into();
+    }
+    match state.decide_prepared(transaction, others, clock) {
+        Ok(index) => {
+            let decision = report_decision(&state.replicas, transaction);
+            hold(state, index, decision)
+        }
+        Err(error) => ResponseKind::Failed(error).into(),
     }
 }
 
@@ -117,29 +186,16 @@ pub async fn handle_request(
             return boxed(|| one_round::report_vote(instance, transaction)).await;
         }
         ShardRequest::Validate { transaction } => {
-            if let Err(error) = instance.borrow_mut().validate(transaction) {
-                return ResponseKind::Failed(error);
-            }
-            // The validation may depend on uncommitted entries, so respond only after they commit.
-            let index = instance.borrow().replicas.last_uncommitted_index();
-            let clock = ResponseKind::Stamp(instance.borrow().current_stamp());
-            return respond_when_committed(instance, index, clock).await;
+            let held = validate(&mut instance.borrow_mut(), transaction);
+            return held.release().await;
         }
         ShardRequest::Draft(_)
         | ShardRequest::Feed(_)
         | ShardRequest::Sequence(_)
         | ShardRequest::Apply { .. } => Err(SqlError::internal("misrouted request")),
         ShardRequest::Decide { transaction, others, clock } => {
-            if !instance.borrow().is_shard_leader() {
-                return ResponseKind::NotLeader(None);
-            }
-            let decided = instance.borrow_mut().decide_prepared(transaction, others, clock);
-            let response = match decided {
-                Ok(_) => report_decision(&instance.borrow().replicas, transaction),
-                Err(error) => return ResponseKind::Failed(error),
-            };
-            let index = decided.unwrap_or_default();
-            return respond_when_committed(instance, index, response).await;
+            let held = decide(&mut instance.borrow_mut(), transaction, others, clock);
+            return held.release().await;
         }
         ShardRequest::PinBuckets { transaction } => {
             let pinned =

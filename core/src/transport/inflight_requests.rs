@@ -28,7 +28,8 @@ struct InflightRequest {
     id: u64,
     since: Mono,
     interrupt: Rc<Interrupt>,
-    /// Wakes the task that executes the request. `None` once it has been interrupted.
+    /// Wakes the task that executes the request. `None` if there is no task, or once the request
+    /// has been interrupted.
     waker: Option<Resolver<()>>,
 }
 
@@ -45,36 +46,48 @@ impl InflightRequest {
 #[derive(Debug)]
 pub struct InflightKey(usize);
 
+/// The sender of a registered request, which waits for the response.
+pub struct Caller {
+    pub address: PeerAddr,
+    /// The ID of the request.
+    pub id: u64,
+    pub key: InflightKey,
+    pub interrupt: Rc<Interrupt>,
+    /// Whether a success can wait for a later frame.
+    pub may_defer: bool,
+}
+
 /// The incoming requests being executed. Nearly all end without being looked up by their caller and
 /// ID, so there is no index for that.
 #[derive(Debug, Default)]
 pub struct InflightRequests {
     running: Slab<InflightRequest>,
     next_keepalive: Mono,
-    /// The number of requests that have ever been registered.
+    /// The number of requests that have ever been registered with a task.
     #[cfg(feature = "testing")]
-    pub registered: u64,
+    pub tasks: u64,
 }
 
 impl InflightRequests {
     /// Registers that the request `id` from the peer `from` starts executing at `now`. Returns its
-    /// key, and the interrupt that is raised to cancel it, at which point `waker` is resolved.
+    /// key, and the interrupt that is raised to cancel it, at which point the `waker` of its task,
+    /// if it has one, is resolved.
     pub fn begin(
         &mut self,
         from: &PeerAddr,
         id: u64,
         now: Mono,
-        waker: Resolver<()>,
+        waker: Option<Resolver<()>>,
     ) -> (InflightKey, Rc<Interrupt>) {
         #[cfg(feature = "testing")]
         {
-            self.registered += 1;
+            self.tasks += u64::from(waker.is_some());
         }
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
-        let (from, waker) = (from.clone(), Some(waker));
+        let from = from.clone();
         let running = InflightRequest { from, id, since: now, interrupt: interrupt.clone(), waker };
         (InflightKey(self.running.insert(running)), interrupt)
     }

@@ -12,6 +12,7 @@ use basalt_session::horizon::Horizon;
 use super::address_book::AddressBook;
 use super::claim_state::AddressClaims;
 use super::frames::Frames;
+use super::held_responses::HeldResponses;
 use super::inflight_requests::InflightRequests;
 use super::outcome_queues::OutcomeQueues;
 use super::pending_requests::{PendingRequests, RequestDedup};
@@ -30,6 +31,7 @@ pub struct RpcState {
     /// The requests that have arrived in this turn and have not started, with their senders.
     pub arrived: VecDeque<(PeerAddr, Request)>,
     pub inflight: InflightRequests,
+    pub held_responses: HeldResponses,
     pub streams: Rc<Streams>,
     pub sent_templates: SentTemplates,
     pub received_templates: ReceivedTemplates,
@@ -78,6 +80,7 @@ impl RpcState {
             request_dedup: RequestDedup::new(boot),
             arrived: VecDeque::new(),
             inflight: InflightRequests::default(),
+            held_responses: HeldResponses::default(),
             streams: Rc::new(Streams::new(boot.0)),
             sent_templates: SentTemplates::new(boot.0),
             received_templates: ReceivedTemplates::default(),

@@ -191,17 +191,51 @@ fn forwarded_statement_gets_a_task_only_if_it_waits() {
     let mut tasks_for = |sql: &str, tag: &str| {
         // The first execution is planned in a task.
         world.expect(FORWARDER, CONN, &[(sql, tag)]);
-        let before = world.state(0, |state| state.rpc.inflight.registered);
+        let before = world.state(0, |state| state.rpc.inflight.tasks);
         for _ in 0..STATEMENTS {
             world.expect(FORWARDER, CONN, &[(sql, tag)]);
         }
-        world.state(0, |state| state.rpc.inflight.registered) - before
+        world.state(0, |state| state.rpc.inflight.tasks) - before
     };
     // The instances also exchange a few requests of their own.
     assert!(tasks_for("select v from t where id = 1", "SELECT 1") < STATEMENTS / 2);
     assert!(tasks_for("select sum(v) from t", "SELECT 1") < STATEMENTS / 2);
-    // An autocommit write waits for its log entry.
-    assert!(tasks_for("update t set v = v + 1 where id = 1", "UPDATE 1") >= STATEMENTS);
+    // The response to an autocommit write waits for its log entry in a queue.
+    assert!(tasks_for("update t set v = v + 1 where id = 1", "UPDATE 1") < STATEMENTS / 2);
+    assert!(tasks_for("select pg_sleep(0.001) from t", "SELECT 1") >= STATEMENTS);
+}
+
+#[test]
+fn steps_of_commits_get_no_task() {
+    const TRANSACTIONS: u64 = 40;
+    let mut world = super::distributed::replica_sets(3);
+    world.connect(0, CONN);
+    let create = "create table t (id int primary key, v int);
+                  insert into t select g, g + 100 from generate_series(1, 200) g";
+    world.expect(0, CONN, &[(create, "INSERT 0 200")]);
+    let mut tasks_after_run = || {
+        for id in 1..=TRANSACTIONS {
+            let update = |id| format!("update t set v = v where id = {id}");
+            let read = format!("select v from t where id = {}", id + 50);
+            // The first transaction has one participant, and the second usually has several.
+            let statements = [
+                ("begin", "BEGIN"),
+                (&update(id), "UPDATE 1"),
+                ("commit", "COMMIT"),
+                ("begin", "BEGIN"),
+                (&read, "SELECT 1"),
+                (&update(id), "UPDATE 1"),
+                (&update(id + 100), "UPDATE 1"),
+                ("commit", "COMMIT"),
+            ];
+            world.expect(0, CONN, &statements);
+        }
+        (1..3).map(|at| world.state(at, |state| state.rpc.inflight.tasks)).sum::<u64>()
+    };
+    // The first run plans its statements in tasks.
+    let before = tasks_after_run();
+    let tasks = tasks_after_run() - before;
+    assert!(tasks < TRANSACTIONS / 2, "{tasks} tasks");
 }
 
 thread_local! {

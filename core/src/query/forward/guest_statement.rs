@@ -15,10 +15,8 @@ use std::task::Poll;
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlState};
-use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{RowSink, Spool};
 use basalt_plan::Prepared;
-use basalt_runtime::Completion;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
@@ -27,7 +25,6 @@ use basalt_types::SqlType;
 use super::forwarded_rows::Outbox;
 use super::guest_row;
 use super::guest_session::{ResolvedStatement, try_resolve};
-use crate::errors::outcome_unknown;
 use crate::message::stream::{Shipment, StreamRef};
 use crate::message::{ForwardedStatement, QuerySnapshot, ResponseKind, ResultDetails, format3};
 use crate::query::local::attempt::StatementResult;
@@ -39,17 +36,26 @@ use crate::query::statement::side_effects::SideEffects;
 use crate::query::write_size;
 use crate::rpc::row_codec::{MessageEncoder, ResultWriter, RowEncoder, column_count};
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::{EntryRole, HeldResponse};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
+use crate::txn::commit::try_roll_back;
 use crate::txn::reads::read_age::position_report;
 use crate::wait::boxed;
 
 /// The state of a forwarded statement after an attempt to execute it.
 pub enum Progress {
     Ended(ResponseKind),
-    /// The response reflects a log entry that has not committed yet.
-    Committing(Box<PendingResponse>, Completion<EntryOutcome>),
+    /// The response reflects a log entry that has not committed yet, and may lack its rows.
+    Committing(Box<HeldResponse>, Option<Box<SpooledRows>>),
     /// The statement has had no effect, because it must wait or needs more than one time slice.
     Unfinished(Box<GuestStatement>),
+}
+
+impl From<HeldResponse> for Progress {
+    #[inline]
+    fn from(response: HeldResponse) -> Progress {
+        response.try_release().map_or_else(|held| Progress::Committing(held, None), Progress::Ended)
+    }
 }
 
 /// Executes a statement forwarded by another instance, whose session and plan are `resolved`.
@@ -86,10 +92,7 @@ pub fn try_start(
         {
             return Some(Progress::Ended(response));
         }
-        if let Some(progress) = forwarded.transaction
-            && (state.transactions.has_unfinished_rollback(progress.id)
-                || state.transactions.roll_back_slice(progress))
-        {
+        if forwarded.transaction.is_some_and(|progress| !try_roll_back(state, progress)) {
             return None;
         }
         let mut resolved = try_resolve(state, forwarded)?;
@@ -122,15 +125,9 @@ pub async fn finish(
                     None => return ResponseKind::NotLeader(None),
                 }
             }
-            Progress::Committing(pending, commit) => {
-                return match commit.await {
-                    Some(EntryOutcome::Committed) => pending.release(&instance.borrow()),
-                    // The entry was overwritten, so the statement had no effect and is retried on
-                    // the next leader.
-                    Some(EntryOutcome::Overwritten) => ResponseKind::NotLeader(None),
-                    _ if !pending.commits => ResponseKind::NotLeader(None),
-                    _ => ResponseKind::Failed(outcome_unknown()),
-                };
+            Progress::Committing(held, spooled) => {
+                let response = held.release().await;
+                return ship(&instance.borrow(), response, spooled);
             }
         };
     }
@@ -253,8 +250,12 @@ impl GuestStatement {
     /// index in the result could name another entry after a wait.
     #[inline]
     fn conclude(self, state: &mut State, (result, wait): StatementResult) -> Progress {
-        let pending = match result {
-            Ok(tag) => self.into_rows(state, tag.to_wire()),
+        let ResolvedStatement { context, prepared, .. } = &self.resolved;
+        let commits = result.is_ok()
+            && context.transaction.is_none()
+            && !prepared.access.relations.writes.is_empty();
+        let (response, spooled) = match result {
+            Ok(tag) => self.into_rows(state, tag.to_wire(), commits),
             // A write that outlasted its term could not be logged, but its sender can retry it.
             Err(_)
                 if self
@@ -263,34 +264,35 @@ impl GuestStatement {
             {
                 return Progress::Ended(ResponseKind::NotLeader(None));
             }
-            Err(error) => PendingResponse {
-                response: self.failure(state, error),
-                commits: false,
-                spooled: None,
-            },
+            Err(error) => (self.failure(state, error), None),
         };
-        match wait.zip(state.replicas.shard.as_mut()) {
-            Some((index, shard)) => {
-                let commit = shard.wait_committed(&state.env.spawner, index);
-                Progress::Committing(Box::new(pending), commit)
-            }
-            None => Progress::Ended(pending.release(state)),
+        let role = if commits { EntryRole::Statement } else { EntryRole::Repeatable };
+        match HeldResponse::new(&state.env, &mut state.replicas, wait, role, response).try_release()
+        {
+            Ok(response) => Progress::Ended(ship(state, response, spooled)),
+            Err(held) => Progress::Committing(held, spooled),
         }
     }
 
-    /// Returns the response to a statement that has succeeded with this command tag and row count.
+    /// Returns the response to a statement that has succeeded with this command tag and row count,
+    /// and the rows that it lacks. `commits` is whether the statement has proposed its writes.
     #[inline]
-    fn into_rows(mut self, state: &mut State, (tag, count): (u8, u64)) -> PendingResponse {
+    fn into_rows(
+        mut self,
+        state: &mut State,
+        (tag, count): (u8, u64),
+        commits: bool,
+    ) -> (ResponseKind, Option<Box<SpooledRows>>) {
         let sequences = self.sequences().map(|sequences| sequences.borrow().clone());
-        let ResolvedStatement { context, prepared, .. } = &self.resolved;
-        let commits = context.transaction.is_none() && !prepared.access.relations.writes.is_empty();
-        let of_reads = context.transaction.as_ref().and_then(|own| own.last_report());
+        let of_reads = self.resolved.context.transaction.as_ref().and_then(|own| own.last_report());
         let is_streamed =
             !commits && basalt_runtime::buggify!("statement: a small result is streamed");
         let (writer, buffer) = (self.rows.get_mut(), &mut state.query.resources.result_rows);
         let small = if is_streamed { None } else { writer.take_small(buffer) };
         let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
-        let spooled = small.is_none().then(|| Box::new((writer.take_rows(), first_bytes_max)));
+        let spooled = small
+            .is_none()
+            .then(|| Box::new(SpooledRows { spool: writer.take_rows(), first_bytes_max }));
         let details = ResultDetails {
             types: self.types,
             warnings: self.side_effects.take_warnings(),
@@ -304,7 +306,7 @@ impl GuestStatement {
             report: of_reads.or_else(|| position_report(&state.replicas)),
             details: details.unless_empty(),
         };
-        PendingResponse { response, commits, spooled }
+        (response, spooled)
     }
 
     /// Returns the response to a statement that has failed with `error`.
@@ -327,27 +329,25 @@ impl GuestStatement {
     }
 }
 
-/// A response whose rows may not have been shipped yet.
-pub struct PendingResponse {
-    response: ResponseKind,
-    /// Whether the statement has proposed its own writes for commit.
-    commits: bool,
-    /// The rows that are not in the response, with the size in bytes up to which their first block
-    /// joins it.
-    spooled: Option<Box<(Spool, usize)>>,
+/// The rows of a result that are not in its response yet.
+pub struct SpooledRows {
+    spool: Spool,
+    /// The size in bytes up to which their first block joins the response.
+    first_bytes_max: usize,
 }
 
-impl PendingResponse {
-    /// Returns the response with its first rows, and opens a stream for any others.
-    #[inline]
-    fn release(mut self, state: &State) -> ResponseKind {
-        if let (ResponseKind::Rows { rows, .. }, Some(spooled)) = (&mut self.response, self.spooled)
-        {
-            let (spool, first_bytes_max) = *spooled;
-            *rows = state.rpc.ship(&state.env, spool, first_bytes_max, Lifetime::WhileFetched);
-        }
-        self.response
+/// Returns `response` with the first of its `spooled` rows, and opens a stream for any others.
+#[inline]
+fn ship(
+    state: &State,
+    mut response: ResponseKind,
+    spooled: Option<Box<SpooledRows>>,
+) -> ResponseKind {
+    if let (ResponseKind::Rows { rows, .. }, Some(spooled)) = (&mut response, spooled) {
+        let SpooledRows { spool, first_bytes_max } = *spooled;
+        *rows = state.rpc.ship(&state.env, spool, first_bytes_max, Lifetime::WhileFetched);
     }
+    response
 }
 
 /// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session

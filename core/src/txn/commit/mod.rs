@@ -29,7 +29,6 @@ use basalt_base::{
     CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId,
     TransactionProgress,
 };
-use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_session::{
     CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
@@ -49,6 +48,7 @@ use crate::query::state::shared_resources::WaitReason;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::{EntryRole, HeldResponse};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
@@ -358,6 +358,13 @@ pub async fn roll_back_in_slices(instance: &InstanceHandle, progress: Transactio
     }
 }
 
+/// Does the work of [`roll_back_in_slices`] that needs no wait, and returns whether that was all.
+#[inline]
+pub fn try_roll_back(state: &mut State, progress: TransactionProgress) -> bool {
+    !state.transactions.has_unfinished_rollback(progress.id)
+        && !state.transactions.roll_back_slice(progress)
+}
+
 /// Checks, as part of housekeeping, whether idle transactions of other instances' sessions are
 /// still open.
 pub fn advance(instance: &InstanceHandle) {
@@ -445,44 +452,68 @@ pub async fn handle_commit(
         }
         write_admission::pause(instance).await;
     }
-    let is_large = {
-        let state = instance.borrow();
-        if !state.is_shard_leader()
-            || state.replicas.own_group() != group
-            || state.admission().is_log_full()
-        {
-            return ResponseKind::NotLeader(None);
-        }
-        if state.replicas.has_newer_catalog(request.catalog) {
-            basalt_runtime::sometimes!("transaction: a catalog change forces a two-phase commit");
-            return ResponseKind::NeedsPrepare;
-        }
-        needs_several_entries(&state, progress.id)
+    let held = commit_if_small(&mut instance.borrow_mut(), group, &request);
+    let held = match held {
+        Some(held) => held,
+        None => match wait::boxed(|| finish_large(instance, &request, interrupt)).await {
+            Some(ended) => commit_response(&mut instance.borrow_mut(), progress, ended),
+            None => return ResponseKind::NeedsPrepare,
+        },
     };
-    let ended = match is_large {
-        true => wait::boxed(|| finish_large(instance, &request, interrupt)).await,
-        false => Some(instance.borrow_mut().commit_transaction(progress, request.receipt.as_ref())),
-    };
-    let Some((result, index)) = ended else { return ResponseKind::NeedsPrepare };
+    held.release().await
+}
+
+/// Handles `request` as [`handle_commit`] does. Returns `None`, without having committed, if that
+/// would have to wait for anything but the log.
+pub fn try_handle_commit(
+    state: &mut State,
+    group: GroupId,
+    request: &CommitRequest,
+) -> Option<HeldResponse> {
+    let progress = request.progress;
+    if !try_roll_back(state, progress) || state.admission().is_commit_delayed(progress.id) {
+        return None;
+    }
+    commit_if_small(state, group, request)
+}
+
+/// Refuses `request`, or commits its transaction in one log entry. Returns `None` if the transaction
+/// needs several entries.
+fn commit_if_small(
+    state: &mut State,
+    group: GroupId,
+    request: &CommitRequest,
+) -> Option<HeldResponse> {
+    if !state.is_shard_leader()
+        || state.replicas.own_group() != group
+        || state.admission().is_log_full()
+    {
+        return Some(ResponseKind::NotLeader(None).into());
+    }
+    if state.replicas.has_newer_catalog(request.catalog) {
+        basalt_runtime::sometimes!("transaction: a catalog change forces a two-phase commit");
+        return Some(ResponseKind::NeedsPrepare.into());
+    }
+    if needs_several_entries(state, request.progress.id) {
+        return None;
+    }
+    let ended = state.commit_transaction(request.progress, request.receipt.as_ref());
+    Some(commit_response(state, request.progress, ended))
+}
+
+/// Returns the response to a commit that has ended with `result`, and with an entry at `index`.
+fn commit_response(
+    state: &mut State,
+    progress: TransactionProgress,
+    (result, index): (SqlResult<()>, Option<LogIndex>),
+) -> HeldResponse {
     if let Err(error) = result {
-        return ResponseKind::Failed(error);
+        return ResponseKind::Failed(error).into();
     }
-    let waiting = {
-        let state = &mut *instance.borrow_mut();
-        // Writes that cancel out need no entry, but a routed call relies on its commit to wait for
-        // the entries that it has read.
-        let index =
-            index.or(state.replicas.last_uncommitted_index().filter(|_| progress.has_written));
-        let spawner = state.env.spawner.clone();
-        let shard = state.replicas.shard.as_mut();
-        index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
-    };
-    let Some(waiting) = waiting else { return ResponseKind::Done };
-    match waiting.await {
-        Some(EntryOutcome::Committed) => ResponseKind::Done,
-        Some(EntryOutcome::Overwritten) => ResponseKind::Failed(transaction_lost()),
-        _ => ResponseKind::Failed(outcome_unknown()),
-    }
+    // Writes that cancel out need no entry, but a routed call relies on its commit to wait for the
+    // entries that it has read.
+    let index = index.or(state.replicas.last_uncommitted_index().filter(|_| progress.has_written));
+    HeldResponse::new(&state.env, &mut state.replicas, index, EntryRole::Commit, ResponseKind::Done)
 }
 
 /// Returns whether the definitions that `transaction` has used are known to allow its commit.

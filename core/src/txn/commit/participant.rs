@@ -19,11 +19,11 @@ use basalt_storage::Store;
 use super::large_commit::{LargeCommitError, lock_and_validate};
 use super::one_round;
 use super::one_round::{RecoveredOutcome, depends_on_other_rows};
-use crate::errors::outcome_unknown;
 use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::{EntryRole, HeldResponse};
 use crate::txn::history::needs_several_entries;
 use crate::txn::locks::lock_wait::LOCK_POLL_INTERVAL;
 use crate::txn::locks::write_admission;
@@ -49,7 +49,8 @@ pub async fn prepare(
 ) -> ResponseKind {
     if instance.borrow_mut().touch_prepared(progress.id) {
         let index = instance.borrow().replicas.last_uncommitted_index();
-        return vote(instance, progress.id, index, true).await;
+        let vote = vote(&mut instance.borrow_mut(), progress.id, index, true);
+        return vote.release().await;
     }
     if needs_several_entries(&instance.borrow(), progress.id) {
         assert!(receipt.is_none(), "a large prepare ignores the fence of its receipt");
@@ -61,19 +62,12 @@ pub async fn prepare(
         if let Err(error) = waiting.await {
             return ResponseKind::Failed(error);
         }
-        let prepared = instance.borrow_mut().try_prepare(progress, primary, offer, receipt);
+        let prepared = log_prepare(&mut instance.borrow_mut(), progress, primary, offer, receipt);
         let error = match prepared {
-            Ok((index, has_read)) => {
-                // The primary's decision cannot commit before its prepare entry does.
-                let will_decide = primary == instance.borrow().replicas.own_group()
-                    && instance.borrow().replicas.final_vote(progress.id).is_none();
-                return vote(instance, progress.id, index.filter(|_| !will_decide), has_read).await;
-            }
+            Ok(vote) => return vote.release().await,
             Err(error) => error,
         };
-        let is_reclaiming =
-            error.state == SqlState::OutOfMemory && instance.borrow().is_reclaiming_memory();
-        if waited || !is_reclaiming {
+        if waited || !may_find_memory(&instance.borrow(), &error) {
             return ResponseKind::Failed(error);
         }
         waited = true;
@@ -91,23 +85,60 @@ pub async fn prepare(
     }
 }
 
-/// Returns the yes vote for the prepared transaction `id` once the log is committed up to `index`.
-async fn vote(
-    instance: &InstanceHandle,
+/// Prepares a transaction as [`prepare`] does. Returns `None`, without having prepared it, if that
+/// would have to wait for anything but the log, or if the request is repeated.
+pub fn prepare_at_once(
+    state: &mut State,
+    progress: TransactionProgress,
+    primary: GroupId,
+    offer: Option<&OneRoundOffer>,
+) -> Option<HeldResponse> {
+    if state.touch_prepared(progress.id)
+        || needs_several_entries(state, progress.id)
+        || primary == state.replicas.own_group() && state.admission().has_freeze()
+        || is_prepare_delayed(state, progress.id, primary, offer)
+    {
+        return None;
+    }
+    match log_prepare(state, progress, primary, offer, None) {
+        Ok(vote) => Some(vote),
+        Err(error) if may_find_memory(state, &error) => None,
+        Err(error) => Some(ResponseKind::Failed(error).into()),
+    }
+}
+
+/// Validates a transaction that may prepare now, appends its entry and returns its vote.
+fn log_prepare(
+    state: &mut State,
+    progress: TransactionProgress,
+    primary: GroupId,
+    offer: Option<&OneRoundOffer>,
+    receipt: Option<&Receipt>,
+) -> SqlResult<HeldResponse> {
+    let (index, has_read) = state.try_prepare(progress, primary, offer, receipt)?;
+    // The primary's decision cannot commit before its prepare entry does.
+    let will_decide =
+        primary == state.replicas.own_group() && state.replicas.final_vote(progress.id).is_none();
+    Ok(vote(state, progress.id, index.filter(|_| !will_decide), has_read))
+}
+
+/// Returns whether a prepare that has failed with `error` may succeed once memory is reclaimed.
+fn may_find_memory(state: &State, error: &SqlError) -> bool {
+    error.state == SqlState::OutOfMemory && state.is_reclaiming_memory()
+}
+
+/// Returns the yes vote for the prepared transaction `id`, which waits for the entry at `index`.
+fn vote(
+    state: &mut State,
     id: TransactionId,
     index: Option<LogIndex>,
     has_read: bool,
-) -> ResponseKind {
-    let timestamp = instance.borrow().replicas.final_vote(id).map(|vote| vote.timestamp);
-    let Some(timestamp) = timestamp else {
-        let vote = conditional_vote(&instance.borrow(), id, has_read);
-        return respond_when_committed(instance, index, vote).await;
+) -> HeldResponse {
+    let (role, vote) = match state.replicas.final_vote(id) {
+        Some(vote) => (EntryRole::FinalVote, ResponseKind::FinalVote(vote.timestamp)),
+        None => (EntryRole::Repeatable, conditional_vote(state, id, has_read)),
     };
-    match respond_when_committed(instance, index, ResponseKind::FinalVote(timestamp)).await {
-        // The caller would take that for a request that was never executed, and might abort.
-        ResponseKind::NotLeader(_) => ResponseKind::Failed(outcome_unknown()),
-        vote => vote,
-    }
+    HeldResponse::new(&state.env, &mut state.replicas, index, role, vote)
 }
 
 /// Returns the vote for the prepared transaction `id` if it is not final.
@@ -136,18 +167,12 @@ async fn wait_until_may_prepare(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().env.now.mono + PREPARE_WAIT_TIMEOUT;
-    let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
-    let has_to_wait = |state: &State| {
-        state.admission().is_commit_locked_out(id)
-            || state.admission().is_log_full()
-            || deciders.iter().any(|group| state.admission().has_freeze_without(*group))
-    };
     let is_primary = primary == instance.borrow().replicas.own_group();
     loop {
         if is_primary {
             write_admission::wait_until_thawed(instance).await;
         }
-        if !has_to_wait(&instance.borrow()) {
+        if !is_prepare_delayed(&instance.borrow(), id, primary, offer) {
             return Ok(());
         }
         interrupt.check()?;
@@ -156,6 +181,20 @@ async fn wait_until_may_prepare(
         }
         wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
     }
+}
+
+/// Returns whether a table lock, a full log or another replica set's global snapshot keeps the
+/// transaction `id` from preparing.
+fn is_prepare_delayed(
+    state: &State,
+    id: TransactionId,
+    primary: GroupId,
+    offer: Option<&OneRoundOffer>,
+) -> bool {
+    let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
+    state.admission().is_commit_locked_out(id)
+        || state.admission().is_log_full()
+        || deciders.iter().any(|group| state.admission().has_freeze_without(*group))
 }
 
 async fn prepare_large(
@@ -169,7 +208,10 @@ async fn prepare_large(
         Err(end) => Err(end),
     };
     match prepared {
-        Ok(index) => vote(instance, progress.id, Some(index), true).await,
+        Ok(index) => {
+            let vote = vote(&mut instance.borrow_mut(), progress.id, Some(index), true);
+            vote.release().await
+        }
         Err(LargeCommitError::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }

@@ -30,10 +30,11 @@ use crate::cold::read::{CONCURRENT_READS, load};
 use crate::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::HeldResponse;
 use crate::txn::open_transactions::stored_table;
 use crate::txn::reads::follower_read_index::wait_for_writer;
 use crate::txn::reads::read_age::read_report;
-use crate::wait::{respond_when_committed, yield_if_slice_spent};
+use crate::wait::{hold, respond_when_committed, yield_if_slice_spent};
 
 /// The approximate maximum size of one page of a scan.
 const PAGE_BYTES: usize = 1 << 20;
@@ -123,6 +124,31 @@ pub async fn read(
             }
             Err(error) => return ResponseKind::Failed(error),
         }
+    }
+}
+
+/// Executes `lookups` as [`read`] does. Returns `None` if that would have to wait for anything but
+/// the log, or if one of them is a scan, which can take several pages.
+pub fn read_at_once(
+    state: &mut State,
+    progress: TransactionProgress,
+    lookups: &[Lookup],
+    mode: ReadMode<'_>,
+) -> Option<HeldResponse> {
+    let uses = lookups.iter().map(|lookup| (lookup.table, TableLockMode::Read));
+    if lookups.iter().any(|lookup| matches!(lookup.kind, LookupKind::Range { .. }))
+        || state.env.scheduler.is_slice_spent()
+        || state.admission().blocked_table(Some(progress.id), uses).is_some()
+        || !state.serves_reads_of(progress.id)
+    {
+        return None;
+    }
+    match state.execute_lookups(progress, lookups, mode, true) {
+        Ok(LookupOutcome::Found { found, report, index }) => {
+            Some(hold(state, index, ResponseKind::LookupResults(found, report)))
+        }
+        Ok(LookupOutcome::OnDisk(_) | LookupOutcome::InDoubt(_)) => None,
+        Err(error) => Some(ResponseKind::Failed(error).into()),
     }
 }
 

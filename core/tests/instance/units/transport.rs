@@ -14,7 +14,7 @@ mod inflight_requests {
         let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
         let mut inflight = InflightRequests::default();
         assert_eq!(inflight.next_wake(), Mono::NEVER);
-        let waker = || basalt_runtime::Spawner::default().completion().1;
+        let waker = || Some(basalt_runtime::Spawner::default().completion().1);
         let (long_key, long) = inflight.begin(&a, 1, at(0), waker());
         let (short_key, short) = inflight.begin(&b, 7, at(900), waker());
         assert_eq!(inflight.next_wake(), at(1000));
