@@ -49,14 +49,23 @@ def pytest_addoption(parser):
     add("--screenshots", metavar="DIRECTORY", help="save screenshots of the web page")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
-    """Turns every skip into a failure under `--require=all`."""
-    report = yield
-    is_required = "all" in item.config.getoption("require").split(",")
+def fail_if_skipped(report, config):
+    """Turns a skip into a failure under `--require=all`, and returns `report`."""
+    is_required = "all" in config.getoption("require").split(",")
     if is_required and report.skipped and not hasattr(report, "wasxfail"):
         report.outcome, report.longrepr = "failed", f"{report.longrepr[2]} (--require=all)"
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    return fail_if_skipped((yield), item.config)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    """Covers a module that is skipped during its import, whose tests get no reports."""
+    return fail_if_skipped((yield), collector.config)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -88,9 +88,18 @@ def test_a_wrong_output_fails_the_run(run_ci, start, output):
     assert run_ci(command, output)[0] != 0
 
 
-def test_a_skipped_test_fails_if_all_are_required(tmp_path):
-    (tmp_path / "test_skip.py").write_text("import pytest\ndef test_skip(): pytest.skip('no')\n")
+@pytest.mark.parametrize(
+    ("source", "failure"),
+    [
+        ("def test_skip(): pytest.skip('no')", pytest.ExitCode.TESTS_FAILED),
+        ("pytest.importorskip('absent_module')", pytest.ExitCode.INTERRUPTED),
+    ],
+    ids=["test", "module"],
+)
+def test_a_skip_fails_if_all_are_required(tmp_path, source, failure):
+    (tmp_path / "test_skip.py").write_text(f"import pytest\n{source}\n")
+    (tmp_path / "test_pass.py").write_text("def test_pass(): pass\n")
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", tmp_path]
-    for required, status in [("", 0), ("all", 1)]:
+    for required, status in [("", pytest.ExitCode.OK), ("all", failure)]:
         result = subprocess.run([*command, f"--require={required}"], cwd=ROOT, capture_output=True)
         assert result.returncode == status, result.stdout
