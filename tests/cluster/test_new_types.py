@@ -1,4 +1,4 @@
-"""Every way to copy a database keeps the types of extensions, user-defined ranges and their indexes."""
+"""Every way to copy a database keeps extension types, user-defined ranges and their indexes."""
 
 import psycopg
 import pytest
@@ -27,7 +27,8 @@ SCHEMA = """
     CREATE INDEX ON place USING gin (to_tsvector('plain', name))"""
 ROWS = """
     INSERT INTO place SELECT g, ARRAY[g, -0.1, 300], '[0.5,-2]', text2ltree('a.b' || g),
-        '10.0.0.0'::inet + g, '<a>&amp;</a>', hours(at, at + '1 minute'), '{{empty}}', 'Café' || chr(c)
+        '10.0.0.0'::inet + g, '<a>&amp;</a>', hours(at, at + '1 minute'), '{{empty}}',
+        'Café' || chr(c)
     FROM generate_series({}, {}) g, LATERAL (SELECT time '00:00' + g * interval '1 minute') s (at),
         LATERAL (SELECT 97 + (g = 7)::int) t (c)"""
 # Each finds only row 7, through another index.

@@ -428,7 +428,9 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tm
         with psycopg.connect(cluster.live().url(), dbname="other", autocommit=True) as other:
             other.execute("CREATE TABLE s (ends text) WITH (expires_at = 'ends::timestamptz')")
             other.execute("INSERT INTO s VALUES ('Private-4')")
-            wait_until(lambda: value(other, "SELECT max(last_error) ~ 'Private' FROM basalt_stat_expiry"))
+            wait_until(
+                lambda: value(other, "SELECT max(last_error) ~ 'Private' FROM basalt_stat_expiry")
+            )
         db.execute("CREATE TABLE t (id text PRIMARY KEY)")
         db.commit()
         db.execute("INSERT INTO t VALUES (%s), ('Private-2')", ["Private-3"])

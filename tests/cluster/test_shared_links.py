@@ -81,7 +81,9 @@ def test_killed_process_releases_its_locks_and_rejoins():
 
         def all_read(total):
             try:
-                return all(db.execute("SELECT sum(n) FROM t").fetchone()[0] == total for db in sessions)
+                return all(
+                    db.execute("SELECT sum(n) FROM t").fetchone()[0] == total for db in sessions
+                )
             except psycopg.errors.SerializationFailure:
                 return False
 

@@ -23,7 +23,14 @@ import time
 import psycopg
 import pytest
 
-from tests.cluster.test_combined import ACCOUNT, RECEIPT, Charges, deploy_billing, paced_clients, subscribe
+from tests.cluster.test_combined import (
+    ACCOUNT,
+    RECEIPT,
+    Charges,
+    deploy_billing,
+    paced_clients,
+    subscribe,
+)
 from tests.cluster.test_logical_replication import DEPOSITS
 from tests.cluster.test_transfers import Bank, check_total, leaders, lock_all
 from tests.harness.cluster import TRIAL_FORMAT, Cluster
