@@ -30,6 +30,8 @@ CHECKS = {
         "cargo clippy --workspace",
         "cargo clippy --locked -p basalt-server",
         "cargo package",
+        "python -m ruff check",
+        "python -m ruff format --check",
         "basalt-sim mutants",
         "basalt-sim sweep",
         "basalt-sim run",
