@@ -1,9 +1,9 @@
 //! Unifies the Cargo features of third-party crates across test builds. It contains no code.
 //!
-//! Cargo resolves features per invocation, so `cargo test -p basalt-exec` would otherwise rebuild
+//! Cargo resolves features per invocation, so `cargo test -p basalt-expr` would otherwise rebuild
 //! dependencies that `cargo test` has already built with more features. Most crates under `core`
 //! that have tests use this crate as a development dependency. `.ci/run` checks that testing
-//! `basalt-exec` or `basalt-storage` alone rebuilds nothing.
+//! `basalt-expr` or `basalt-storage` alone rebuilds nothing.
 //!
 //! # Invariants
 //!
