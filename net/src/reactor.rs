@@ -107,7 +107,7 @@ pub enum StartError {
     Listen { subject: &'static str, address: String, source: io::Error },
     #[error("cannot start instance thread: {0}")]
     Thread(io::Error),
-    #[error("cannot pin an instance to core {core}: {source}")]
+    #[error("cannot use core {core}, which must exist and be available to the process: {source}")]
     Pin { core: usize, source: io::Error },
 }
 

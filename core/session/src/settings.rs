@@ -767,7 +767,9 @@ fn unknown(name: &str) -> SqlError {
     let message = format!("unrecognized configuration parameter \"{name}\"");
     let error = SqlError::new(SqlState::UndefinedObject, message);
     match basalt_cluster::parameters::find(name) {
-        Ok(_) => error.with_hint("This is a cluster parameter. Use ALTER SYSTEM to change it."),
+        Ok(_) => error.with_hint(
+            "This is a cluster parameter. See _pico_db_config, or use ALTER SYSTEM to change it.",
+        ),
         Err(_) => error,
     }
 }
