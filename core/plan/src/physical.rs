@@ -125,8 +125,9 @@ pub enum Switch {
     /// the alternative should cost a fraction of the reads so far.
     ToOrdered {
         estimate: Estimate,
-        /// The cost limit of a trial before the chosen plan starts. There is one if a condition has
-        /// a value that the planner cannot know, and a common value would end the trial early.
+        /// The cost limit of a trial run of the alternative before the chosen plan starts, or
+        /// `None` for no trial. There is a trial if a condition has a value that the planner cannot
+        /// know, and the alternative would finish early for a common value.
         trial_cost_max: Option<f64>,
     },
 }

@@ -1,4 +1,4 @@
-//! The writing of the changes that a procedural statement has queued, including those that are
+//! Writes the changes that a procedural statement has queued, including the changes that are
 //! [postponed](PostponedChanges).
 
 use std::sync::Arc;

@@ -777,7 +777,7 @@ impl SqlRunner for RoutineContext<'_> {
     }
 
     fn charge(&mut self) -> SqlResult<()> {
-        // An interrupt comes too late after the commit.
+        // The transaction has already committed, so an interrupt must not fail the statement.
         if self.frames.has_committed_early {
             return Ok(());
         }

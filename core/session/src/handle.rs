@@ -288,8 +288,8 @@ impl SessionShared {
         completion
     }
 
-    /// Takes back the latest result of [`SessionShared::next_change`] for its next call. A new one
-    /// would cost an allocation, and the end of the old one would wake the task for nothing.
+    /// Stores the `unused` completion from [`SessionShared::next_change`], whose next call reuses
+    /// it. Replacing it would cost an allocation and a spurious wakeup of the task.
     pub fn return_change(&self, unused: Completion<()>) {
         self.unused_change.replace(Some(unused));
     }

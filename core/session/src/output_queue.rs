@@ -585,8 +585,8 @@ pub fn outcome_unknown() -> SqlError {
         .with_hint("Check whether the change was applied before retrying it.")
 }
 
-/// Returns the `08007` error for a transaction that has committed, but whose result `error`
-/// withholds.
+/// Returns the `08007` error for a transaction that has committed, but whose result cannot be sent
+/// because of `error`.
 pub fn result_not_sent(error: &SqlError) -> SqlError {
     outcome_unknown().with_detail(format!("The result cannot be sent: {}.", error.message))
 }

@@ -341,7 +341,7 @@ pub struct RowLocks {
     /// The sequence number of the latest wait by a transaction that may hold locks on other replica
     /// sets.
     latest_distributed_wait: u64,
-    /// The number of locks from which those of a transaction are escalated, if any.
+    /// The number of row locks at which a transaction's locks are escalated, or `None` for never.
     pub(crate) escalation_threshold: Option<usize>,
     /// Whether an escalated lock may be held.
     has_bucket_locks: bool,

@@ -230,7 +230,7 @@ fn a_share_for_an_earlier_term_is_refused() {
     world.run(Duration::from_secs(5));
     let sent = requests(world, &bank.call, "103");
     assert!(sent.contains(&"batch and prepare") && sent.contains(&"prepare"), "{sent:?}");
-    // The routine leaves its group alone for one call after a second failure.
+    // After a second failure, the routine does not batch these statements for one call.
     world.expect(0, A, &[(&bank.call, "104")]);
     assert!(!requests(world, &bank.call, "105").contains(&"prepare"));
     bank.expect_balances(105);

@@ -243,7 +243,7 @@ fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
     variants.unwrap_or("none").split(' ').take(count).map(trial).collect()
 }
 
-/// Fails if `script` would check less than its author has meant it to.
+/// Fails if `script` has a misplaced header, which would be ignored, or has no statement.
 fn check_layout(script: &str, variant: &Variant) -> Result<(), &'static str> {
     let is_header = |line: &str| line.starts_with("# variants:") || line.starts_with("# options:");
     if script.lines().skip(2).any(is_header) {

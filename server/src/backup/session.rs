@@ -196,8 +196,8 @@ impl Session for ClusterSession {
     fn report(&mut self, progress: Progress<'_>) {
         let mut shared = lock(&self.shared);
         if let Progress::Archived(_) = progress {
-            // The copy is complete, and a continuous backup would keep its connections
-            // indefinitely.
+            // The copy is complete. Close its connections, which a continuous backup would
+            // otherwise keep open indefinitely.
             shared.idle.clear();
             self.workers.iter_mut().for_each(|worker| worker.connection = None);
         }

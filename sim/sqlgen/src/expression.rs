@@ -281,8 +281,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Generates a value of type `ty` that the session or any enclosing query defines apart from
-    /// its columns, or returns `None` if there is no such value.
+    /// Generates a value of type `ty` from the state of the session, or from `tableoid` or
+    /// `grouping()` of an enclosing query. Returns `None` if there is no such value.
     fn implicit_value(&mut self, ty: Type) -> Option<String> {
         let mut values: Vec<(Type, String)> =
             SESSION_VALUES.iter().map(|(ty, text)| (*ty, (*text).to_owned())).collect();

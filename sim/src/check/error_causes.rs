@@ -541,7 +541,8 @@ impl ErrorCauses {
             && !is_read_only
             && matches!(claim, Claim::Write | Claim::Cycle)
             && request.op.is_none_or(|op| {
-                // A transfer in two statements locks its rows in another order than one in one.
+                // Transfers can deadlock, because one with two statements and one with a single
+                // statement lock their rows in different orders.
                 matches!((claim, op), (Claim::Cycle, Op::Transfer { .. }))
                     || self.can_conflict(request, op, faults)
             })

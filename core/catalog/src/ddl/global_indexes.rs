@@ -68,8 +68,8 @@ impl Resolver<'_> {
             ops.extend(existing.is_none().then(|| SchemaOp::CreateTable(definition.clone())));
             let has_new_columns = existing.is_some_and(|old| old.columns() != global.columns());
             let is_added = existing.is_none() && old.is_some() && !index.is_invalid;
-            // The entries that only enforced a key are not updated to an equal value, such as `-0`
-            // for `0`, so queries must not start to read their values.
+            // An entry that only enforces a key is not rewritten if the key changes to an equal
+            // value, such as from `0` to `-0`. Rebuild such entries before queries can read them.
             let starts_covering = index.options.is_global()
                 && self.catalog.tables.get(table.id).is_some_and(|old| {
                     old.indexes.iter().any(|old| old.id == index.id && !old.options.is_global())

@@ -30,7 +30,8 @@ use crate::{RingEntry, RingState, parameters};
 
 /// The average load, as a percentage of its share, from which a replica set gives away buckets.
 const OVERLOAD_PERCENT: u64 = 125;
-/// The percentage of its share that it must also have in every interval of the period.
+/// The load, as a percentage of its share, that such a replica set must have in every interval of
+/// the period.
 const SUSTAINED_PERCENT: u64 = 110;
 /// The percentage points by which a move must lower the load of the busier replica set.
 const GAIN_PERCENT: u64 = 3;

@@ -27,7 +27,7 @@ use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_
 use crate::table_locks::TableLocks;
 
 /// The number of locks beyond which a serializable transaction stops locking the rows that it
-/// writes, unless its memory for locks ends sooner. This bounds the memory of a bulk load.
+/// writes, unless its memory for locks runs out first. This bounds the memory of a bulk load.
 const WRITE_LOCKS_MAX: usize = 10_000;
 
 fn is_removed_key(request: &LockRequest) -> bool {
