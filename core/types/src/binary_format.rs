@@ -65,12 +65,18 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         SqlType::Collated(ty) => receive(ty.base(), bytes),
         SqlType::Enum(ty) => ty.value_by_label(decode_text(bytes)?),
         SqlType::EnumArray(ty) => decode_array(SqlType::Enum(ty), receive, 1, bytes),
-        ty => match (ty.byte_codec(), ty.element().filter(|of| of.is_stored_raw())) {
+        ty => match (ty.byte_codec(), ty.element().filter(|of| is_sent_differently(*of))) {
             (Some(codec), _) => Ok(Datum::Bytea((codec.receive)(bytes)?.into())),
             (_, Some(element)) => decode_array(element, receive, 1, bytes),
             (None, None) => validate(ty, decode(ty, bytes)?),
         },
     }
+}
+
+/// Returns whether clients exchange the scalar `ty`, which is no enum, in another form than that of
+/// [`encode`].
+fn is_sent_differently(ty: SqlType) -> bool {
+    ty.is_stored_raw() || ty.is_oid_alias()
 }
 
 /// Decodes a value that [`send`] produced. The name of a `regclass` or similar value is not sent,
@@ -101,7 +107,7 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             ty.byte_codec().map_or(Ok(()), |codec| (codec.send)(bytes, out))?;
         }
         (_, Datum::Array(elements))
-            if ty.has_rows() || ty.element().is_some_and(SqlType::is_stored_raw) =>
+            if ty.has_rows() || ty.element().is_some_and(is_sent_differently) =>
         {
             encode_array(ty.element().unwrap_or(ty), send, 1, elements, out)?;
         }
@@ -697,6 +703,18 @@ mod tests {
         let back = decode(ty, &out).unwrap();
         assert_eq!(text_format::to_string(ty, &back), text_format::to_string(ty, &value));
         out.iter().map(|b| format!("{b:02x}")).collect()
+    }
+
+    #[test]
+    fn elements_of_oid_alias_types_are_sent_without_their_names() {
+        let ty = SqlType::Regclass.array().unwrap();
+        let table = Datum::Object { oid: 1259, name: "pg_class".into() };
+        let mut sent = Vec::new();
+        send(ty, &Datum::Array([table].into()), &mut sent).unwrap();
+        assert!(sent.ends_with(&[0, 0, 0, 4, 0, 0, 4, 235]), "{sent:?}");
+        for decoded in [receive(ty, &sent), decode_sent(ty, &sent)] {
+            assert_eq!(text_format::to_string(ty, &decoded.unwrap()), "{1259}");
+        }
     }
 
     #[test]
