@@ -15,18 +15,18 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
+    # Debian 12 has PostgreSQL 15, with which the tests compare. Warnings are errors, so the toolchain
+    # is pinned to keep new lints from failing the build.
+    container:
+      image: rust:1.95-bookworm
+      # Some tests use a mount namespace.
+      options: --privileged
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      # Warnings are errors, so the toolchain is pinned to keep new lints from failing the build.
-      - run: |
-          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-          rustup default 1.95.0
-      # Some tests act as another user.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
+      - run: bash .ci/run
 
   oldest-rust:
     runs-on: ubuntu-latest
