@@ -93,7 +93,10 @@ def peer_version(peer):
 
 def conditions(section, profile):
     """Returns a sentence that says when and with which programs a section is measured."""
-    systems = [f"Basalt {version_in(run(BINARY, 'version'))} (`{profile}` profile)"]
+    # The version number changes only with a release.
+    is_released = "## Unreleased" not in (ROOT / "CHANGELOG.md").read_text()
+    name = "Basalt" if is_released else "a development version after Basalt"
+    systems = [f"{name} {version_in(run(BINARY, 'version'))} (`{profile}` profile)"]
     systems += [f"{peer} {peer_version(peer)}" for peer in section.peers]
     listed = " and ".join(filter(None, [", ".join(systems[:-1]), systems[-1]]))
     cores = len(os.sched_getaffinity(0))
