@@ -120,6 +120,8 @@ pub struct MembershipStmt {
     pub action: GrantAction,
     pub roles: Vec<String>,
     pub members: Vec<RoleName>,
+    /// The value of the option `INHERIT`, if the statement has it.
+    pub inherit: Option<bool>,
     pub granted_by: Option<RoleName>,
     /// Whether the statement was written in Picodata's syntax, such as `GRANT READ TABLE TO r`.
     pub is_shorthand: bool,

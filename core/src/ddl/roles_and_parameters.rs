@@ -24,7 +24,7 @@ use basalt_session::settings::{
     LoginInfo, NO_ROLE, Settings, memory_limit_scope_error, parse_memory_limit,
     replicasets_scope_error,
 };
-use basalt_types::privilege::AclKind;
+use basalt_types::privilege::{AclKind, RoleAttribute};
 use basalt_types::{Datum, SqlType, TextContext, text_format};
 
 use crate::state::State;
@@ -216,8 +216,23 @@ impl Translator<'_> {
             return Err(SqlError::unsupported("a privilege on all objects of a kind for PUBLIC")
                 .with_hint("Grant it to a role, or name the objects."));
         }
+        if let Some(inherit) = stmt.inherit {
+            members.iter().try_for_each(|member| self.check_inherit(member, inherit))?;
+        }
         let granted_by = stmt.granted_by.as_ref().map(|role| self.name(role));
         Ok(MembershipChange { action: stmt.action, roles: stmt.roles.clone(), members, granted_by })
+    }
+
+    /// Fails with 0A000 unless the option `INHERIT` of a membership repeats the attribute of its
+    /// `member`. As in PostgreSQL 15, that attribute applies to all memberships of the role.
+    fn check_inherit(&self, member: &str, inherit: bool) -> SqlResult<()> {
+        if self.ring.catalog.users.require(member)?.has(RoleAttribute::Inherit) == inherit {
+            return Ok(());
+        }
+        let (value, attribute) = if inherit { ("TRUE", "NOINHERIT") } else { ("FALSE", "INHERIT") };
+        let feature = format!("INHERIT {value} for a member with the attribute {attribute}");
+        let hint = format!("The attribute of role \"{member}\" applies to all of its memberships.");
+        Err(SqlError::unsupported(feature).with_hint(hint))
     }
 
     fn grant(&self, clause: &GrantClause) -> SqlResult<GrantSpec> {

@@ -54,12 +54,19 @@ struct Item {
 struct Recipients {
     action: GrantAction,
     grantees: Vec<RoleName>,
+    /// The value of the option `INHERIT` of a membership, if the statement has it.
+    inherit: Option<bool>,
     granted_by: Option<RoleName>,
 }
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
     if cursor.consume_keywords(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
         return default_privileges(cursor).map(Some);
+    }
+    for option in ["INHERIT", "SET"] {
+        if cursor.peek_keywords(&["REVOKE", option, "OPTION", "FOR"]) {
+            return Err(SqlError::unsupported(format_args!("REVOKE {option} OPTION")));
+        }
     }
     let Some(action) = verb(cursor) else { return Ok(None) };
     let items = cursor.list(item)?;
@@ -71,7 +78,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
                 if grant.privileges.whole == Privileges::EXECUTE =>
             {
                 let GrantClause { action, grantees, granted_by, .. } = grant;
-                Recipients { action, grantees, granted_by }.membership(roles, true)
+                Recipients { action, grantees, inherit: None, granted_by }.membership(roles, true)
             }
             on => AccessStmt::Privileges { grant, on },
         }));
@@ -87,19 +94,20 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
         return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
     } else {
         let roles = items.into_iter().map(|item| item.word).collect();
-        return Ok(Some(recipients(cursor, action)?.membership(roles, false)));
+        return Ok(Some(recipients(cursor, action, membership_options)?.membership(roles, false)));
     };
     let roles = predefined_roles(&privilege_list(&items)?, predefined)?;
-    Ok(Some(recipients(cursor, action)?.membership(roles, true)))
+    Ok(Some(recipients(cursor, action, grant_option)?.membership(roles, true)))
 }
 
 impl Recipients {
     fn membership(self, roles: Vec<String>, is_shorthand: bool) -> AccessStmt {
-        let Recipients { action, grantees: members, granted_by } = self;
+        let Recipients { action, grantees: members, inherit, granted_by } = self;
         AccessStmt::Membership(MembershipStmt {
             action,
             roles,
             members,
+            inherit,
             granted_by,
             is_shorthand,
             is_alter_group: false,
@@ -185,24 +193,84 @@ fn grant_clause(
     action: GrantAction,
     items: &[Item],
 ) -> SqlResult<GrantClause> {
-    let Recipients { action, grantees, granted_by } = recipients(cursor, action)?;
+    let Recipients { action, grantees, granted_by, .. } = recipients(cursor, action, grant_option)?;
     Ok(GrantClause { action, privileges: privilege_list(items)?, grantees, granted_by })
 }
 
-fn recipients(cursor: &mut Cursor<'_>, mut action: GrantAction) -> SqlResult<Recipients> {
+/// The options that follow `WITH` in a `GRANT`.
+#[derive(Default)]
+struct GrantOptions {
+    /// Whether the grantees may pass on what they get.
+    is_grantable: bool,
+    inherit: Option<bool>,
+}
+
+/// Parses `{GRANT | ADMIN} OPTION`.
+fn grant_option(cursor: &mut Cursor<'_>) -> SqlResult<GrantOptions> {
+    if !cursor.consume_keyword("ADMIN") {
+        cursor.expect_keyword("GRANT")?;
+    }
+    cursor.expect_keyword("OPTION")?;
+    Ok(GrantOptions { is_grantable: true, inherit: None })
+}
+
+/// Parses the list `{ADMIN | INHERIT | SET} {OPTION | TRUE | FALSE}, …` of PostgreSQL 16.
+///
+/// # Errors
+/// `0A000` for `SET FALSE`, because every member may `SET ROLE`, and for `ADMIN FALSE`.
+fn membership_options(cursor: &mut Cursor<'_>) -> SqlResult<GrantOptions> {
+    if cursor.peek_keywords(&["GRANT"]) {
+        return grant_option(cursor);
+    }
+    let listed = cursor.list(|cursor| {
+        let name = cursor.name()?;
+        let is_true = cursor.consume_keyword("OPTION") || cursor.consume_keyword("TRUE");
+        if !is_true {
+            cursor.expect_keyword("FALSE")?;
+        }
+        Ok((name, is_true))
+    })?;
+    let mut options = GrantOptions::default();
+    for (name, value) in listed {
+        match (name.as_str(), value) {
+            ("admin", true) => options.is_grantable = true,
+            ("admin", false) => {
+                return Err(SqlError::unsupported("a role membership with ADMIN FALSE")
+                    .with_hint("Omit the option, or use REVOKE ADMIN OPTION FOR."));
+            }
+            ("inherit", _) => options.inherit = Some(value),
+            ("set", true) => {}
+            ("set", false) => {
+                return Err(SqlError::unsupported("a role membership with SET FALSE"));
+            }
+            _ => {
+                let message = format!("unrecognized role option \"{name}\"");
+                return Err(SqlError::new(SqlState::SyntaxError, message));
+            }
+        }
+    }
+    Ok(options)
+}
+
+/// Parses the grantees and the clauses after them. `parse_options` parses the words after `WITH`.
+fn recipients(
+    cursor: &mut Cursor<'_>,
+    mut action: GrantAction,
+    parse_options: fn(&mut Cursor<'_>) -> SqlResult<GrantOptions>,
+) -> SqlResult<Recipients> {
     cursor.expect_keyword(if action.is_revoke { "FROM" } else { "TO" })?;
     let grantees = cursor.list(|cursor| {
         let _ = ["GROUP", "ROLE", "USER"].iter().any(|word| cursor.consume_keyword(word));
         role(cursor)
     })?;
-    if !action.is_revoke {
-        action.option = cursor.consume_keywords(&["WITH", "GRANT", "OPTION"])
-            || cursor.consume_keywords(&["WITH", "ADMIN", "OPTION"]);
-    }
+    let has_options = !action.is_revoke && cursor.consume_keyword("WITH");
+    let GrantOptions { is_grantable, inherit } =
+        if has_options { parse_options(cursor)? } else { GrantOptions::default() };
+    action.option |= is_grantable;
     let has_grantor = cursor.consume_keywords(&["GRANTED", "BY"]);
     let granted_by = if has_grantor { Some(role(cursor)?) } else { None };
     action.cascade = action.is_revoke && cascade(cursor);
-    Ok(Recipients { action, grantees, granted_by })
+    Ok(Recipients { action, grantees, inherit, granted_by })
 }
 
 /// Parses the rest of `ALTER DEFAULT PRIVILEGES`.

@@ -83,6 +83,7 @@ fn alter_group(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
         action: GrantAction { is_revoke, ..GrantAction::default() },
         roles: vec![name],
         members: roles(cursor)?,
+        inherit: None,
         granted_by: None,
         is_shorthand: false,
         is_alter_group: true,
