@@ -688,7 +688,11 @@ impl<'a> Costing<'a> {
             // The reader itself replaces an unselective range of a cold index with a table scan.
             run = run.min(self.table_rows / 2.0);
         }
-        if let Access::Inverted { buckets, .. } = access {
+        // A comparison of the positions of ranges is cheap, and often selects most rows.
+        let is_cheap = |condition| self.selectivity.of_range_position(condition).is_some();
+        if let Access::Inverted { conditions, buckets, .. } = access
+            && !conditions.iter().all(is_cheap)
+        {
             run = run.min(self.table_rows * self.in_bucket(buckets, 0) * SEARCH_SHARE_MAX);
         }
         if let Some(provided) = &provided {
@@ -817,7 +821,10 @@ impl<'a> Costing<'a> {
                     SEARCH * self.scan.values.list_length(std::slice::from_ref(&**array))
                 })
             }
-            _ => self.selectivity.of_search(condition).unwrap_or(SEARCH),
+            _ => {
+                let of_terms = self.selectivity.of_search(condition);
+                of_terms.or_else(|| self.selectivity.of_range_position(condition)).unwrap_or(SEARCH)
+            }
         }
     }
 

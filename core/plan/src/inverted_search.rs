@@ -187,6 +187,10 @@ impl<'a> Searchable<'a> {
                     Some("<@") => [contained, contains],
                     // The index treats all bounds as inclusive, so adjacent ranges overlap.
                     Some("&&" | "-|-") => [Some(Strategy::Overlaps); 2],
+                    Some("<<") => [Some(Strategy::BeforeLower), Some(Strategy::AfterUpper)],
+                    Some(">>") => [Some(Strategy::AfterUpper), Some(Strategy::BeforeLower)],
+                    Some("&<") => [Some(Strategy::BeforeUpper), Some(Strategy::AfterUpper)],
+                    Some("&>") => [Some(Strategy::AfterLower), Some(Strategy::BeforeLower)],
                     _ => [None; 2],
                 }
             }

@@ -13,7 +13,7 @@ use basalt_catalog::ddl::is_guarded;
 use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
 use basalt_catalog::term_statistics::term_columns;
 use basalt_expr::context::{NoRow, with_detached_context};
-use basalt_expr::operator::OperatorAction;
+use basalt_expr::operator::{self, OperatorAction};
 use basalt_expr::{CompareOp, EvalContext, Expr};
 use basalt_types::compare::compare;
 use basalt_types::inverted::{InvertedColumn, Strategy};
@@ -330,9 +330,28 @@ impl Selectivity<'_> {
         Some(known.map_or(SEARCH, |fraction| of_rows(fraction).max(1.0 / column.rows.max(1.0))))
     }
 
+    /// Returns the fraction of rows that satisfy `condition` if it compares the positions of two
+    /// ranges, as `<<` does. Returns `None` for any other condition.
+    ///
+    /// Ranges sort by their lower bounds, so the estimate is good if they are short.
+    pub fn of_range_position(self, condition: &Expr) -> Option<f64> {
+        let Expr::Call { function, args } = condition else { return None };
+        let [left, right] = &args[..] else { return None };
+        left.ty().subtype()?;
+        let op = match operator::name_of(function)? {
+            "<<" | "&<" => CompareOp::Lt,
+            ">>" | "&>" => CompareOp::Gt,
+            _ => return None,
+        };
+        let (left, right) = (Box::new(left.clone()), Box::new(right.clone()));
+        Some(self.of(&Expr::Compare { op, left, right }))
+    }
+
     /// Estimates a condition that is not a [`Restriction`].
     fn of_other(self, condition: &Expr) -> f64 {
-        if let Some(fraction) = self.of_search(condition) {
+        if let Some(fraction) =
+            self.of_search(condition).or_else(|| self.of_range_position(condition))
+        {
             return fraction;
         }
         let equality = |left: &Expr, right: &Expr| {

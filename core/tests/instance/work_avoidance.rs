@@ -59,6 +59,34 @@ fn frequencies_of_terms_decide_between_an_inverted_index_and_an_ordered_scan() {
 }
 
 #[test]
+fn gist_index_finds_the_ranges_on_one_side_of_a_bound() {
+    let setup = "create table stays (id int primary key, r int4range);
+        create index on stays using gist (r);
+        insert into stays select g, int4range(g * 7, g * 7 + 5) from generate_series(1, 3000) g";
+    for set_count in [1, 3] {
+        let mut session = analyzed(set_count, setup);
+        for (condition, expected) in [
+            ("r << '[20,30)'", "1 2"),
+            ("'[20,30)' >> r", "1 2"),
+            ("r &< '[20,30)'", "1 2 3"),
+            ("'[20,30)' &> r", "1 2"),
+            ("r >> '[20980,20990)'", "2999 3000"),
+            ("'[20980,20990)' << r", "2999 3000"),
+            ("r &> '[20980,20990)'", "2998 2999 3000"),
+            ("'[20980,20990)' &< r", "2998 2999 3000"),
+            ("r >> '{[1,2),[20980,20990)}'::int4multirange", "2999 3000"),
+            ("r && '[20990,)'", "2998 2999 3000"),
+            ("r <@ '(,20)'", "1 2"),
+            ("r << 'empty'", ""),
+        ] {
+            let sql = format!("select id from stays where {condition} order by r");
+            check(&mut session, &sql, expected, 100);
+        }
+        session.expect("explain select id from stays where r >> '[20,30)'", "Seq Scan");
+    }
+}
+
+#[test]
 fn small_subquery_under_an_or_is_looked_up() {
     for set_count in [1, 3] {
         let mut session = analyzed(set_count, NOTES);

@@ -14,13 +14,19 @@
 //! A search covers its own interval in the same way. An overlapping row is either inside one of
 //! these cells, or occupies one of them or one of their ancestors. Each of the terms is looked up
 //! directly, so a search for a narrow interval also has a narrow read set.
+//!
+//! A few cells of one level would cover far more than an interval that is unbounded on one side.
+//! Such a search uses all levels instead: on each, it takes the siblings of the cell that contains
+//! the bound, on the unbounded side.
 
 use core::net::IpAddr;
 
 use crate::extension::{ClassDef, Declaration, Support, TokenSink};
 use crate::inet::Inet;
 use crate::inverted::InvertedMethod::{Gist, SpGist};
-use crate::inverted::Strategy::{ContainedBy, Contains, Equals, Overlaps};
+use crate::inverted::Strategy::{
+    AfterLower, AfterUpper, BeforeLower, BeforeUpper, ContainedBy, Contains, Equals, Overlaps,
+};
 use crate::inverted::{InvertedColumn, Strategy, TermQuery};
 use crate::range::Bounds;
 use crate::{Datum, Numeric, SqlType};
@@ -69,7 +75,10 @@ const BY_STRING: Support = Support::Terms {
 };
 
 const BY_CELLS: Support = Support::Terms {
-    supports: |strategy| matches!(strategy, Equals | Contains | ContainedBy | Overlaps),
+    supports: |strategy| {
+        matches!(strategy, Equals | Contains | ContainedBy | Overlaps)
+            || matches!(strategy, BeforeLower | BeforeUpper | AfterLower | AfterUpper)
+    },
     tokens,
     query,
 };
@@ -111,13 +120,55 @@ impl Interval {
         self.levels().find(is_enough).unwrap_or(self.levels().end - 1)
     }
 
+    /// Returns the greatest integer that has `bits` bits.
+    fn domain_end(self) -> u128 {
+        u128::MAX >> (128 - self.bits)
+    }
+
+    /// Returns whether the interval is unbounded on exactly one side.
+    fn is_half_open(self) -> bool {
+        (self.first == 0) != (self.last == self.domain_end())
+    }
+
+    fn add_token(self, kind: u8, level: usize, cell: u128, add: TokenSink<'_>) {
+        let bytes = (self.bits - level * LEVEL_BITS).div_ceil(8);
+        // The number of bits separates the two families of addresses.
+        let header = [kind, self.bits as u8, level as u8 + 2];
+        add(&[&header[..], &cell.to_be_bytes()[16 - bytes..]].concat());
+    }
+
     /// Passes on a token of this `kind` for each cell of `level` that the interval touches.
     fn add_tokens(self, kind: u8, level: usize, add: TokenSink<'_>) {
-        let bytes = (self.bits - level * LEVEL_BITS).div_ceil(8);
         for cell in self.cells(level) {
-            // The number of bits separates the two families of addresses.
-            let header = [kind, self.bits as u8, level as u8 + 2];
-            add(&[&header[..], &cell.to_be_bytes()[16 - bytes..]].concat());
+            self.add_token(kind, level, cell, add);
+        }
+    }
+
+    /// Passes on the tokens of the rows that overlap a few cells that cover the interval.
+    fn add_search_tokens(self, add: TokenSink<'_>) {
+        let own = self.level(SEARCHED_CELLS_MAX);
+        if own > 0 {
+            self.add_tokens(INSIDE, own, add);
+        }
+        for level in self.levels().skip(own) {
+            self.add_tokens(OCCUPIES, level, add);
+        }
+    }
+
+    /// Passes on the tokens of the rows whose cells overlap the interval, which must be
+    /// [half-open](Interval::is_half_open). There are up to 31 tokens per level.
+    fn add_half_open_search_tokens(self, add: TokenSink<'_>) {
+        let (is_upward, last_child) = (self.first > 0, (1 << LEVEL_BITS) - 1);
+        for level in self.levels() {
+            let bound = (if is_upward { self.first } else { self.last }) >> (level * LEVEL_BITS);
+            let siblings =
+                if is_upward { bound..=bound | last_child } else { bound & !last_child..=bound };
+            for cell in siblings {
+                self.add_token(OCCUPIES, level, cell, add);
+                if cell != bound && level > 0 {
+                    self.add_token(INSIDE, level, cell, add);
+                }
+            }
         }
     }
 }
@@ -197,23 +248,31 @@ fn tokens(column: InvertedColumn, value: &Datum, add: TokenSink<'_>) {
 fn query(column: InvertedColumn, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
     let mut intervals = intervals(column, value)?;
     let mut terms = Vec::new();
-    match (strategy, intervals.first().copied()) {
+    let hull = intervals.first().zip(intervals.last());
+    match (strategy, hull.map(|(start, end)| Interval { last: end.last, ..*start })) {
         (Contains, None) => return None,
         (Equals, None) | (ContainedBy, _) => terms.push(column.term(&[])),
         // A row that contains the value contains each of its points.
-        (Equals | Contains, Some(first)) => {
-            intervals = vec![Interval { last: first.first, ..first }]
+        (Equals | Contains, Some(hull)) => intervals = vec![Interval { last: hull.first, ..hull }],
+        (BeforeLower | BeforeUpper, Some(hull)) => {
+            let last = if strategy == BeforeLower { hull.first } else { hull.last };
+            intervals = vec![Interval { first: 0, last, ..hull }];
+        }
+        (AfterLower | AfterUpper, Some(hull)) => {
+            let first = if strategy == AfterLower { hull.first } else { hull.last };
+            intervals = vec![Interval { first, last: hull.domain_end(), ..hull }];
         }
         _ => {}
     }
+    // Hundreds of terms do not pay if an earlier column narrows the search, as it does when an
+    // exclusion constraint on `(room, during)` checks a row that has no end.
+    let is_coarse = column.position > 0 && strategy == Overlaps;
     let mut add = |token: &[u8]| terms.push(column.term(token));
     for interval in intervals {
-        let own = interval.level(SEARCHED_CELLS_MAX);
-        if own > 0 {
-            interval.add_tokens(INSIDE, own, &mut add);
-        }
-        for level in interval.levels().skip(own) {
-            interval.add_tokens(OCCUPIES, level, &mut add);
+        if interval.is_half_open() && interval.first < interval.last && !is_coarse {
+            interval.add_half_open_search_tokens(&mut add);
+        } else {
+            interval.add_search_tokens(&mut add);
         }
     }
     TermQuery::any(terms)
@@ -223,7 +282,10 @@ fn query(column: InvertedColumn, strategy: Strategy, value: &Datum) -> Option<Te
 mod tests {
     use proptest::prelude::*;
 
-    use super::{CLASSES, Contains, InvertedColumn, Overlaps, SqlType};
+    use super::{
+        AfterLower, AfterUpper, BeforeLower, BeforeUpper, CLASSES, Contains, InvertedColumn,
+        Overlaps, SqlType,
+    };
     use crate::inverted::OperatorClass;
     use crate::text_format;
 
@@ -251,6 +313,20 @@ mod tests {
             prop_assert!(gap > 0 || is_selected(Overlaps, a, b));
             prop_assert!(gap < 16 * length || !is_selected(Overlaps, a, b));
             prop_assert!(a.0 > b.0 || a.1 < b.1 || is_selected(Contains, a, b));
+        }
+
+        #[test]
+        fn searches_find_the_ranges_on_one_side_and_none_far_away(a in bounds(), b in bounds()) {
+            let distance = |from: i64, to: i64| i128::from(to) - i128::from(from);
+            for (strategy, gap) in [
+                (BeforeLower, distance(b.0, a.0)),
+                (BeforeUpper, distance(b.1, a.0)),
+                (AfterLower, distance(a.1, b.0)),
+                (AfterUpper, distance(a.1, b.1)),
+            ] {
+                prop_assert!(gap > 0 || is_selected(strategy, a, b));
+                prop_assert!(gap < 16 * (distance(a.0, a.1) + 2) || !is_selected(strategy, a, b));
+            }
         }
     }
 }

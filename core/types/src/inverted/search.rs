@@ -24,6 +24,14 @@ pub enum Strategy {
     ContainedBy,
     /// `&&`
     Overlaps,
+    /// The range has a point at or before the operand's lower bound, as `<<` requires.
+    BeforeLower,
+    /// The range has a point at or before the operand's upper bound, as `&<` requires.
+    BeforeUpper,
+    /// The range has a point at or after the operand's lower bound, as `&>` requires.
+    AfterLower,
+    /// The range has a point at or after the operand's upper bound, as `>>` requires.
+    AfterUpper,
     /// `?` with one key, or `?|` with an array of them.
     HasAnyKey,
     /// `?&`

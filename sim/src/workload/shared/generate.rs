@@ -28,7 +28,9 @@ const SEARCH: &str = "[[to_tsvector('simple', body) @@ '[[w$f & v$a;;w$f <-> v$b
     tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;\
     data @? '$.n ? (@ == $f)';;body like '%w$f v%']]";
 /// A condition for the GiST indexes of ranges and paths.
-const SPATIAL: &str = "[[int4range(v, v + 3) [[&&;;<@;;@>;;-|-]] int4range($a, $a + $n);;\
+const SPATIAL: &str = "[[int4range(v, v + 3) [[&&;;<@;;@>;;-|-;;&<;;&>]] \
+    int4range($a, [[$a + $n;;$a + $n;;null]]);;\
+    range_[[before;;after]](int4range(v, v + 3), int4range($a, $a + $n));;\
     text2ltree(replace(body, ' ', '.')) [[<@ 'w$f';;~ '*.v$a']]]]";
 /// The clauses of a search for the nearest rows.
 const NEAREST: &str = "[[;;where folder = $f]] \
