@@ -131,9 +131,8 @@ impl Scan {
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockedTable {
     pub table: TableRef,
-    /// The position of each of the table's columns in the input row. Those outside the primary key
-    /// may be `None` under `FOR KEY SHARE`, unless the table is partitioned or the input calls user
-    /// code.
+    /// The position of each of the table's columns in the input row. One that is not
+    /// [needed](LockedTable::needs_column) may be `None`, unless the input calls user code.
     pub positions: Vec<Option<usize>>,
     /// The partitions, if the table has any.
     pub routing: Option<Arc<Routing>>,
@@ -173,11 +172,13 @@ impl LockedTable {
         self.positions.iter_mut().flatten()
     }
 
-    /// Returns whether the input may omit the columns outside the primary key. If a row is locked
-    /// after it was read, as in a cursor, all columns that the lock protects are compared with its
-    /// latest version.
-    pub fn needs_only_key(&self) -> bool {
-        self.routing.is_none() && self.locking.mode == crate::RowLock::KeyShare
+    /// Returns whether the input must have the table's column `at`. If a row is locked after it was
+    /// read, as in a cursor, all visible columns that the lock protects are compared with its latest
+    /// version.
+    pub fn needs_column(&self, at: usize) -> bool {
+        self.routing.is_some()
+            || self.table.primary_key.iter().any(|key| usize::from(*key) == at)
+            || self.locking.mode != crate::RowLock::KeyShare && !self.table.columns[at].hidden
     }
 
     /// Returns whether the table has `SKIP LOCKED`, so that locking can remove rows.

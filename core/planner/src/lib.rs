@@ -15,6 +15,7 @@
 //! | [`bind`], `system_relation` | name and type resolution |
 //! | `optimizer` | rewrites of logical plans, and the search by cost |
 //! | `prepare` | the entry point, which binds, optimizes and lowers a statement |
+//! | `write_source` | the columns that a write needs from its source |
 //! | `parts`, `lazy`, `lifting` | the division of statements that run user code, and of the queries of cursors |
 //! | [`cache`] | the per-instance plan cache |
 //!
@@ -39,6 +40,7 @@ mod parts;
 mod prepare;
 pub mod row_identifier;
 mod system_relation;
+mod write_source;
 
 pub use bind::BindContext;
 pub use optimizer::join_order::pairs::connected_pairs;

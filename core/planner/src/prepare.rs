@@ -30,6 +30,7 @@ use crate::bind::DdlBinder;
 use crate::lazy;
 use crate::optimizer::{Estimator, rewrite};
 use crate::parts::{Parts, add_partitions};
+use crate::write_source::{prune_delete, prune_merge, prune_update};
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
 /// that the client declared, with `Unknown` for unspecified ones.
@@ -581,7 +582,8 @@ impl<'a> Planner<'a> {
                 };
                 (Plan::Insert(plan), columns)
             }
-            BoundStatement::Update(update) => {
+            BoundStatement::Update(mut update) => {
+                prune_update(&mut update);
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(update.returning);
                 let assigned = update.assignments.iter().map(|(column, _)| *column);
@@ -603,7 +605,8 @@ impl<'a> Planner<'a> {
                 };
                 (Plan::Update(plan), columns)
             }
-            BoundStatement::Delete(delete) => {
+            BoundStatement::Delete(mut delete) => {
+                prune_delete(&mut delete, self.changed_tables.is_some());
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(delete.returning);
                 let plan = Delete {
@@ -619,6 +622,7 @@ impl<'a> Planner<'a> {
                 if self.changed_tables.is_some() {
                     merge.choose_actions_in_source();
                 }
+                prune_merge(&mut merge);
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(merge.returning);
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));

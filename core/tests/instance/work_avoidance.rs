@@ -1,6 +1,8 @@
 //! Tests of the work that plans avoid: wrong estimates that they recover from, conditions that
 //! indexes serve, and rows that nothing needs.
 
+use basalt_expr::index_expression::ExpressionMeter;
+
 use super::distributed::replica_sets;
 use super::golden::Session;
 
@@ -227,6 +229,34 @@ fn rows_that_nothing_needs_are_not_read() {
     ] {
         check(&mut session, sql, expected, 70);
     }
+}
+
+#[test]
+fn writes_and_locks_do_not_compute_index_expressions_that_they_do_not_need() {
+    // The rows are older than the index, so they compute its expression whenever it is read.
+    let setup = "create table posts (id int primary key, body text);
+        create table likes (id int primary key, n int);
+        insert into posts select g, repeat('many words ', 300) from generate_series(1, 20) g;
+        insert into likes select g, 0 from generate_series(1, 20) g;
+        create index on posts using gin (to_tsvector('english', body))";
+    let mut session = analyzed(1, setup);
+    let mut computed_rows = |sql: &str| {
+        session.examine("begin");
+        let meter = ExpressionMeter::start();
+        session.examine(sql);
+        let rows = meter.rows();
+        session.examine("rollback");
+        rows
+    };
+    assert!(computed_rows("update posts set id = -id") > 0, "the meter counts the expression");
+    let wasteful = [
+        "select id from posts for update",
+        "update likes l set n = p.id from posts p where p.id = l.id",
+        "delete from likes l using posts p where p.id = l.id returning p.id",
+        "delete from posts where id in (select id from likes)",
+        "merge into likes l using posts p on p.id = l.id when matched then update set n = p.id",
+    ];
+    assert_eq!(wasteful.map(computed_rows), [0; 5]);
 }
 
 #[test]

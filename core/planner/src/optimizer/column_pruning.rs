@@ -47,9 +47,11 @@ fn prune_locks(
     needed: &[bool],
 ) -> (Logical, ColumnMap) {
     let calls_user_code = input.calls_user_code();
-    for locked in tables.iter_mut().filter(|locked| !calls_user_code && locked.needs_only_key()) {
-        for (column, position) in (0..).zip(&mut locked.positions) {
-            position.take_if(|_| !locked.table.primary_key.contains(&column));
+    for locked in tables.iter_mut().filter(|_| !calls_user_code) {
+        for at in 0..locked.positions.len() {
+            if !locked.needs_column(at) {
+                locked.positions[at] = None;
+            }
         }
     }
     let mut below = needed.to_vec();
