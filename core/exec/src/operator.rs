@@ -24,8 +24,7 @@ pub const BATCH_ROWS: usize = 1_024;
 /// The size in bytes at which a batch ends early. A single value can be as large as 16 MiB.
 pub const BATCH_BYTES: usize = 4 << 20;
 
-/// The minimum size of a batch that costs a further round trip, or whose rows others may have
-/// locked.
+/// The minimum size of a batch that costs a further round trip.
 pub const COSTLY_BATCH_ROWS_MIN: usize = 16;
 
 /// The sizes of the successive batches for a consumer that may stop early.

@@ -232,6 +232,20 @@ fn rows_that_nothing_needs_are_not_read() {
 }
 
 #[test]
+fn local_claim_reads_only_the_rows_that_it_locks() {
+    let mut session = analyzed(1, NOTES);
+    for condition in [
+        "not exists (select from notes m where m.id = -n.k - 1)",
+        "(k is null or k not in (select id from notes where id = 5))",
+    ] {
+        let sql = format!(
+            "select k from notes n where {condition} order by k limit 1 for update skip locked"
+        );
+        check(&mut session, &sql, "0", 3);
+    }
+}
+
+#[test]
 fn writes_and_locks_do_not_compute_index_expressions_that_they_do_not_need() {
     // The rows are older than the index, so they compute its expression whenever it is read.
     let setup = "create table posts (id int primary key, body text);

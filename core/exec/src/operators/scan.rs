@@ -268,7 +268,7 @@ impl<'p> TableScanExec<'p> {
         if self.targets.is_empty() {
             let table = self.stored_table();
             self.state.leave_finished_range();
-            let page_rows = self.page_rows();
+            let page_rows = self.page_rows(context);
             // The other keys and ranges have been announced with the first.
             let read = match &mut self.state {
                 ScanState::Keys { keys, at } => {
@@ -431,17 +431,20 @@ impl<'p> TableScanExec<'p> {
         }
     }
 
-    /// Returns the number of rows that the next batch of a range reads.
-    fn next_rows(&self) -> usize {
-        self.size.rows().max(self.plan.claim_mode.map_or(1, |_| COSTLY_BATCH_ROWS_MIN))
+    /// Returns the number of rows that the next batch of a range reads. Other transactions may have
+    /// locked the first rows of a claim, which matters if each batch costs a round trip.
+    fn next_rows(&self, context: &ExecContext<'_>) -> usize {
+        let needs_spare_rows = self.plan.claim_mode.is_some() && context.reader.is_remote();
+        self.size.rows().max(if needs_spare_rows { COSTLY_BATCH_ROWS_MIN } else { 1 })
     }
 
     /// Returns the [size](ScanPosition::page_rows) of the next page of a range.
-    fn page_rows(&self) -> Option<PageRows> {
+    fn page_rows(&self, context: &ExecContext<'_>) -> Option<PageRows> {
         let ScanState::Range { request, .. } = &self.state else { return None };
         // A replica set would also count the rows that only this instance can reject.
         let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
-        let (rows, counts_rejected) = (self.next_rows(), self.has_markers && self.plan.is_paged);
+        let (rows, counts_rejected) =
+            (self.next_rows(context), self.has_markers && self.plan.is_paged);
         (counts_rejected || rows < BATCH_ROWS && is_filtered)
             .then_some(PageRows { count: rows as u32, counts_rejected })
     }
@@ -542,7 +545,7 @@ impl<'p> TableScanExec<'p> {
     ) -> SqlResult<bool> {
         self.state.leave_finished_range();
         let table = self.stored_table();
-        let (rows, page_rows) = (self.next_rows(), self.page_rows());
+        let (rows, page_rows) = (self.next_rows(context), self.page_rows(context));
         let record = |rows, buckets| {
             context.slice.charge_read(|| self.plan.read_cost(rows));
             context.instrumentation.inspect(|counts| counts.add_examined(self.plan, rows, buckets));
@@ -707,7 +710,7 @@ impl Operator for TableScanExec<'_> {
     }
 
     fn announce_next(&mut self, context: &ExecContext<'_>) {
-        let page_rows = self.page_rows();
+        let page_rows = self.page_rows(context);
         if let ScanState::Range { request, position, .. } = &mut self.state
             && self.plan.is_paged
             && !position.done
