@@ -232,6 +232,19 @@ fn rows_that_nothing_needs_are_not_read() {
 }
 
 #[test]
+fn anti_join_hashes_a_large_table_instead_of_searching_it_for_many_rows() {
+    let setup = "create table products (id int primary key);
+        create table items (id int primary key, product int); create index on items (product);
+        insert into products select generate_series(1, 4000);
+        insert into items select g, g % 3900 from generate_series(1, 40000) g";
+    let mut session = analyzed(1, setup);
+    let unsold = "explain select count(*) from products p
+        where not exists (select from items i where i.product = p.id)";
+    session.expect(unsold, "Hash Anti Join");
+    session.expect(&format!("{unsold} and id < 500"), "Nested Loop Anti Join");
+}
+
+#[test]
 fn local_claim_reads_only_the_rows_that_it_locks() {
     let mut session = analyzed(1, NOTES);
     for condition in [

@@ -23,6 +23,10 @@ use basalt_plan::{Logical, reads_arguments};
 use super::leakproof::is_leakproof;
 use super::search::{Search, renumber};
 
+/// The number of rows up to which a table's index is assumed to stay in the processor's cache. Each
+/// doubling beyond it adds about one cache miss to a search.
+const CACHED_TABLE_ROWS: u64 = 4_096;
+
 /// The inner side of a lookup join.
 pub struct Lookup {
     pub plan: Logical,
@@ -166,9 +170,17 @@ pub fn plan_lookup(
     let stops_early = (!is_distributed || matches!(plan, Logical::Scan(_)))
         && !is_enforced.contains(&false)
         && seeks_by_key(&plan, &arguments);
-    let first_match_cost =
-        if stops_early { estimate.limited(1.0).total + remote_cost } else { cost };
+    let first_match = estimate.limited(1.0).total + descent_cost(&plan) + remote_cost;
+    let first_match_cost = if stops_early { first_match.min(cost) } else { cost };
     Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost, remote_cost })
+}
+
+/// Returns the cost of the cache misses on the way to the first row of `plan`, if it is a scan. They
+/// dominate a lookup in a large table that stops at this row.
+fn descent_cost(plan: &Logical) -> f64 {
+    let Logical::Scan(Scan { choice: Some(choice), .. }) = plan else { return 0.0 };
+    let doublings = (choice.table_rows as u64 / CACHED_TABLE_ROWS).max(1).ilog2();
+    f64::from(doublings) * cost::INDEX_ROW
 }
 
 /// Returns whether the first scan of `plan` searches a key for one of the `arguments`. Any other
