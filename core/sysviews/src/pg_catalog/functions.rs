@@ -18,6 +18,7 @@ mod privileges;
 mod sizes;
 pub(super) mod stored_text;
 mod type_sizes;
+mod updatability;
 
 use basalt_base::{
     DatabaseId, IndexId, InstanceId, SqlError, SqlResult, SqlState, TableId, UserId,
@@ -215,17 +216,16 @@ impl<'a> RingFunctions<'a> {
             ("pg_get_replica_identity_index", [Datum::Oid(oid)]) => {
                 Ok(super::publications::identity_index(&self.ring.catalog, *oid))
             }
-            // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
-            ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
-                Ok(Datum::Int4(if self.is_updatable(*oid) { 8 | 4 | 16 } else { 0 }))
+            ("pg_relation_is_updatable", [Datum::Oid(oid), Datum::Bool(triggers)]) => {
+                let tables = &self.ring.catalog.tables;
+                Ok(Datum::Int4(updatability::commands(tables, TableId(*oid), *triggers)))
             }
-            ("pg_column_is_updatable", [Datum::Oid(oid), Datum::Int2(column), _]) => {
-                let (tables, number) =
-                    (&self.ring.catalog.tables, u32::try_from(*column).unwrap_or(0));
-                let relation = tables.get(TableId(*oid));
-                let is_plain =
-                    relation.is_none_or(|relation| tables.is_column_updatable(relation, number));
-                Ok(Datum::Bool(number > 0 && self.is_updatable(*oid) && is_plain))
+            (
+                "pg_column_is_updatable",
+                [Datum::Oid(oid), Datum::Int2(column), Datum::Bool(triggers)],
+            ) => {
+                let (tables, id) = (&self.ring.catalog.tables, TableId(*oid));
+                Ok(Datum::Bool(updatability::is_column_updatable(tables, id, *column, *triggers)))
             }
             ("pg_relation_filenode", [Datum::Oid(oid)]) => {
                 let has_rows = self.ring.catalog.by_id(TableId(*oid)).is_some_and(|t| t.has_rows());
@@ -310,12 +310,6 @@ impl<'a> RingFunctions<'a> {
         let style = Style::new(matches!(layout, [Datum::Bool(true) | Datum::Int4(_)]));
         let view = self.ring.catalog.by_id(TableId(oid)).filter(|of| of.query().is_some());
         text_or_null(view.map(|view| self.display(&view_definition(self.ring, view, style))))
-    }
-
-    /// Returns whether the relation is a table or an updatable view.
-    fn is_updatable(&self, oid: u32) -> bool {
-        let relation = self.ring.catalog.by_id(TableId(oid));
-        relation.is_some_and(|relation| self.ring.catalog.tables.is_updatable(relation))
     }
 
     /// Returns the comment on an object, or NULL if it has none. If `class` is given, it names the
