@@ -173,8 +173,8 @@ impl LockedTable {
     }
 
     /// Returns whether the input must have the table's column `at`. If a row is locked after it was
-    /// read, as in a cursor, all visible columns that the lock protects are compared with its latest
-    /// version.
+    /// read, as in a cursor, all visible columns that the lock protects are compared with its
+    /// latest version.
     pub fn needs_column(&self, at: usize) -> bool {
         self.routing.is_some()
             || self.table.primary_key.iter().any(|key| usize::from(*key) == at)

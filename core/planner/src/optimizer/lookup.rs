@@ -175,8 +175,8 @@ pub fn plan_lookup(
     Some(Lookup { plan, arguments, is_enforced, cost, first_match_cost, remote_cost })
 }
 
-/// Returns the cost of the cache misses on the way to the first row of `plan`, if it is a scan. They
-/// dominate a lookup in a large table that stops at this row.
+/// Returns the cost of the cache misses on the way to the first row of `plan`, if it is a scan.
+/// They dominate a lookup in a large table that stops at this row.
 fn descent_cost(plan: &Logical) -> f64 {
     let Logical::Scan(Scan { choice: Some(choice), .. }) = plan else { return 0.0 };
     let doublings = (choice.table_rows as u64 / CACHED_TABLE_ROWS).max(1).ilog2();
