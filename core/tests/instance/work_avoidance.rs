@@ -119,6 +119,18 @@ fn ordered_scan_that_finds_too_few_rows_gives_way_to_its_alternative() {
     }
 }
 
+#[test]
+fn ordered_scan_is_not_chosen_for_a_slight_advantage() {
+    // Both plans are expected to cost the same at a limit of about 42.
+    let setup = "create table tasks (id int primary key, state int); create index on tasks (state);
+        insert into tasks select g, g / 11101 from generate_series(1, 12000) g";
+    let mut session = analyzed(1, setup);
+    let first =
+        |limit| format!("explain select id from tasks where state > 0 order by id limit {limit}");
+    session.expect(&first(25), "in key order");
+    session.expect(&first(38), "tasks_state_idx");
+}
+
 /// Half of the users are in country 0, and have the newest orders. A quarter are in country 1, and
 /// have the oldest.
 const ORDERS: &str = "

@@ -12,7 +12,7 @@
 use basalt_plan::Logical;
 use basalt_plan::access_path::{path_through, substitute_index_exprs};
 use basalt_plan::catalog::Relation;
-use basalt_plan::cost;
+use basalt_plan::cost::{self, Estimate};
 use basalt_plan::logical::{JoinKind, Scan};
 use basalt_plan::physical::Switch;
 
@@ -25,6 +25,9 @@ const SWITCH_COST_MIN: f64 = 1_000.0;
 const FEW_ROWS: f64 = 1e-6;
 /// The largest cost of a trial of the ordered plan, as a fraction of the cost of the unordered one.
 const TRIAL_SHARE: f64 = 0.5;
+/// The factor by which an ordered plan that rejects rows must be cheaper to be chosen. Its cost is
+/// inversely proportional to the number of matches, so a sampling error hurts more than it helps.
+const ORDERED_RISK: f64 = 1.25;
 
 /// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.
 pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Goal) -> Planned {
@@ -41,7 +44,21 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
         (*input, planned) = hedged;
     }
     let switch = match planned.is_ordered {
-        true if may_reject_rows(input) => plan_unordered(search, &mut alternative, planned, goal),
+        true if may_reject_rows(input) => {
+            // A common value would make the unordered plan the riskier one.
+            let is_skewed = search.estimator.skew(&alternative) > 1.0;
+            let all = search.plan(&mut alternative, &Goal::ALL).estimate;
+            let ordered = planned.estimate;
+            let is_close = goal.cost(all, false) <= ORDERED_RISK * goal.cost(ordered, true);
+            match switch_to_unordered(ordered, all, goal) {
+                Some(_) if is_close && !is_skewed => {
+                    std::mem::swap(input, &mut alternative);
+                    planned = Planned { estimate: all, is_ordered: false };
+                    Some(Switch::ToOrdered { estimate: ordered, trial_cost_max: None })
+                }
+                switch => switch,
+            }
+        }
         true => None,
         false => plan_ordered(search, &mut alternative, planned, goal),
     };
@@ -81,18 +98,13 @@ fn plan_for_common_value(
     affordable.min_by(|(_, a), (_, b)| cost_of(a).total_cmp(&cost_of(b)))
 }
 
-/// Plans `plan` for all its rows. Returns `None` if the `ordered` plan cannot cost much more.
-fn plan_unordered(
-    search: &Search<'_>,
-    plan: &mut Logical,
-    ordered: Planned,
-    goal: &Goal,
-) -> Option<Switch> {
-    let all = search.plan(plan, &Goal::ALL).estimate;
+/// Returns the switch to the plan for `all` rows, or `None` if the `ordered` plan cannot cost much
+/// more.
+fn switch_to_unordered(ordered: Estimate, all: Estimate, goal: &Goal) -> Option<Switch> {
     // The ordered plan also gets its expected cost, or two plans of equal cost would both run.
-    let cost_max = all.total + all.rows * cost::TOP_N_ROW + goal.cost(ordered.estimate, true);
+    let cost_max = all.total + all.rows * cost::TOP_N_ROW + goal.cost(ordered, true);
     let cost_max = cost_max.max(SWITCH_COST_MIN);
-    let pays = ordered.estimate.total > 2.0 * cost_max
+    let pays = ordered.total > 2.0 * cost_max
         || basalt_runtime::buggify!("optimizer: a cheap ordered plan has an alternative");
     pays.then_some(Switch::ToUnordered { cost_max })
 }
