@@ -153,10 +153,7 @@ fn must_buffer_fill(state: &State, id: TransactionId, table: TableId) -> bool {
     let Some(shard) = &state.replicas.shard else { return false };
     let (store, transactions) = (&shard.store, &state.transactions);
     let is_short = store.bytes() > state.env.config.limits.cold.defer_at;
-    // The feed must be able to tell rewritten rows from new ones.
-    let is_possible = shard.format() >= DEFERRED_WRITES_SINCE
-        && !shard.feed.is_recording()
-        && !store.is_cold(table);
+    let is_possible = shard.format() >= DEFERRED_WRITES_SINCE && !store.is_cold(table);
     transactions.buffers_fills(id, table)
         || is_short && is_possible && transactions.replaceable_bytes(store, id) > 0
 }

@@ -9,9 +9,10 @@
 //!   replica set A   1: insert     3: delete ─┐                   5: insert
 //!   replica set B                 3: insert ─┴─ one update of the primary key
 //! ```
-//! A table rewrite is omitted, as in PostgreSQL, and so are the updates of an index build. The
-//! writes that precede a rewrite, a truncation or a drop in its transaction are committed to the
-//! storage that it discards, so the feed has them.
+//! A table rewrite is omitted, as in PostgreSQL, and so are the updates of an index build. Its rows
+//! are either fills, or buffered writes that precede all statements, when their storage belongs to
+//! no table yet. The writes that precede a rewrite, a truncation or a drop in its transaction are
+//! committed to the storage that it discards, so the feed has them.
 //!
 //! A backup gets the catalog as of the commit, and then only the net effect on each row.
 

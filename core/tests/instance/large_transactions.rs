@@ -322,6 +322,27 @@ fn table_of_most_of_the_memory_is_rewritten_and_reloaded() {
 }
 
 #[test]
+fn table_of_most_of_the_memory_is_rewritten_while_a_slot_exists() {
+    for (sets, factor) in [(1, 3), (3, 1)] {
+        let mut session = loaded_sets(sets, factor);
+        session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "(s,");
+        let rewrite = "begin; update t set v = 1 where id = 1; commit;
+                       begin; alter table t alter v type bigint using v + id;
+                       update t set v = -v where id = 2; delete from t where id = 3; commit";
+        session.expect(rewrite, "COMMIT");
+        session.expect("alter table t alter v type int", "ALTER TABLE");
+        let rows = ROWS * u32::from(sets);
+        session.expect("select count(*) + 3 from t where v = id", &format!("\n{rows}\n"));
+        let changes = "select string_agg(split_part(split_part(data, ' note', 1), ': ', 3), ', ')
+                       from pg_logical_slot_get_changes('s', null, null) where data like 'table%'";
+        let expected = "id[integer]:1 v[integer]:1, id[integer]:2 v[bigint]:-2, id[integer]:3\n";
+        session.expect(changes, &format!("\n{expected}"));
+        session.expect("select pg_drop_replication_slot('s')", "SELECT 1");
+        check_clean(&mut session.world);
+    }
+}
+
+#[test]
 fn rows_take_the_room_of_another_table_that_is_dropped_or_emptied() {
     let mut session = small_replica_set(3);
     let into_other = inserts(ROWS).replace("into t ", "into other ");
