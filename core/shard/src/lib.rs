@@ -51,5 +51,6 @@ pub mod table_locks;
 pub mod transactions;
 pub mod txn;
 pub mod write_buffer;
+pub mod write_orders;
 
 pub use replica::{PreparedOutcome, ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};

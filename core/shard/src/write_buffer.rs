@@ -6,26 +6,16 @@
 //! schema, or writes more than [`LISTED_WRITES_MAX`] rows.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
-use basalt_exec::{Rank, RankedWrite, RowOrder};
 use basalt_runtime::{WorkKind, WorkMeter};
-use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, VisibleVersion};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use itertools::{Either, Itertools};
 
-/// The rank of the updates that only store an index expression. Logical decoding omits them, but
-/// backups and live copies do not. No statement has enough changes to reach this number.
-pub const HIDDEN_RANK: Rank = Rank { number: u32::MAX, is_move: false };
-
-/// Returns the order of a write with [`HIDDEN_RANK`]. If one write of a statement has it, all do.
-pub fn hidden_order() -> RowOrder {
-    RowOrder::Ranked(Box::new(RankedWrite { last: HIDDEN_RANK, earlier: Vec::new() }))
-}
+use crate::write_orders::{VERSION_OVERHEAD_BYTES, WriteOrders};
 
 /// The number of low bits of a buffered write's timestamp that hold its batch number within the
 /// statement. The high bits hold the statement number.
@@ -61,8 +51,6 @@ const LISTED_WRITES_MAX: usize = 64;
 const WRITES_RESERVED: usize = 8;
 /// The size of all versions in bytes up to which they fit in one log entry.
 const ENTRY_VERSION_BYTES_MAX: u64 = 1 << 20;
-/// The size in bytes that is counted for a version or an order, besides its key and rows.
-const VERSION_OVERHEAD_BYTES: usize = 128;
 
 /// A transaction's writes, each at a position that orders it among the others. The position also
 /// serves as the write's timestamp.
@@ -74,22 +62,8 @@ pub struct WriteBuffer {
     store: OnceCell<Box<Store>>,
     /// The size of all versions that `store` has received, even if they were rolled back.
     stored_bytes: u64,
-    /// The orders of the statements that have any, oldest first.
-    orders: Vec<StatementOrders>,
+    pub orders: WriteOrders,
     work: WorkMeter,
-}
-
-/// The [orders](RowOrder) of one statement's writes, unless they are independent.
-#[derive(Debug, Default)]
-struct StatementOrders {
-    statement: u64,
-    ranked: BTreeMap<(TableId, BucketId, Key), RowOrder>,
-    /// Whether all writes have [`HIDDEN_RANK`], which then takes no memory per row.
-    is_hidden: bool,
-    /// The tables whose order is [unknown](RowOrder::Unknown) in this or an earlier statement.
-    unordered: Vec<TableId>,
-    /// The approximate memory use of this and all earlier statements.
-    bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -201,16 +175,13 @@ impl WriteBuffer {
 
     /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> u64 {
-        self.built_store().map_or(self.list.bytes, Store::bytes) + self.order_bytes()
-    }
-
-    fn order_bytes(&self) -> u64 {
-        self.orders.last().map_or(0, |orders| orders.bytes)
+        self.built_store().map_or(self.list.bytes, Store::bytes) + self.orders.bytes()
     }
 
     /// Returns whether all versions of the written rows may be too many for one log entry.
     pub fn has_many_versions(&self) -> bool {
-        self.list.bytes + self.stored_bytes + self.order_bytes() > ENTRY_VERSION_BYTES_MAX
+        self.list.bytes + self.stored_bytes + self.orders.logged_bytes() > ENTRY_VERSION_BYTES_MAX
+            || self.orders.is_spooled()
     }
 
     /// Looks up `key` as [`Store::get`] does. Spilled writes are not considered.
@@ -266,56 +237,6 @@ impl WriteBuffer {
         }
     }
 
-    /// Records the `orders` of the first of `writes`, which belong to the latest `statement`.
-    pub fn add_orders(&mut self, statement: u64, writes: &[RowWrite], orders: &[RowOrder]) {
-        let known = |table| self.unordered_tables().any(|unordered| unordered == table);
-        let is_new = |(write, order): &(&RowWrite, &RowOrder)| match order {
-            RowOrder::Independent => false,
-            RowOrder::Unknown => !known(write.table),
-            RowOrder::Ranked(_) => true,
-        };
-        let added: Vec<_> = writes.iter().zip(orders).filter(is_new).collect();
-        if !added.is_empty() && self.orders.last().is_none_or(|last| last.statement < statement) {
-            let (unordered, bytes) = (self.unordered_tables().collect(), self.order_bytes());
-            self.orders.push(StatementOrders { statement, unordered, bytes, ..Default::default() });
-        }
-        let Some(last) = self.orders.last_mut() else { return };
-        for (write, order) in added {
-            let mut order = order.clone();
-            let RowOrder::Ranked(ranked) = &mut order else {
-                last.unordered.push(write.table);
-                continue;
-            };
-            if ranked.last == HIDDEN_RANK {
-                last.is_hidden = true;
-                continue;
-            }
-            // The rows share an allocation with the rest of their statement or request.
-            for row in ranked.earlier.iter_mut().flat_map(|(_, row)| row) {
-                *row = Bytes::copy_from_slice(row);
-            }
-            let overhead = (1 + ranked.earlier.len()) * VERSION_OVERHEAD_BYTES;
-            last.bytes += (overhead + write.key.len() + order.row_bytes()) as u64;
-            last.ranked.insert((write.table, write.bucket, Key::new(&write.key)), order);
-        }
-    }
-
-    /// Returns the order of the write by `statement` to the row of `write`.
-    pub fn order_of(&self, statement: u64, write: &RowWrite) -> RowOrder {
-        let found = self.orders.binary_search_by_key(&statement, |orders| orders.statement).ok();
-        let Some(orders) = found.map(|at| &self.orders[at]) else { return RowOrder::Independent };
-        if orders.is_hidden {
-            return hidden_order();
-        }
-        let key = (write.table, write.bucket, Key::new(&write.key));
-        orders.ranked.get(&key).cloned().unwrap_or_default()
-    }
-
-    /// Returns the tables that have writes whose order is [unknown](RowOrder::Unknown).
-    pub fn unordered_tables(&self) -> impl Iterator<Item = TableId> {
-        self.orders.last().into_iter().flat_map(|orders| &orders.unordered).copied()
-    }
-
     /// Prepares for writes to `table`, unless the buffer already has a definition of it.
     #[inline(always)]
     pub fn add_table(&mut self, table: &TableRef) {
@@ -359,8 +280,7 @@ impl WriteBuffer {
     /// Removes the writes above `position` that are in memory, in at most `budget` steps. Returns
     /// whether none remain.
     pub fn undo_above(&mut self, position: LogIndex, budget: usize) -> bool {
-        let kept = self.orders.partition_point(|orders| orders.statement <= statement_at(position));
-        self.orders.truncate(kept);
+        self.orders.undo_after(statement_at(position));
         if self.built_store().is_some() {
             return self.store_mut().undo_above(position, budget);
         }

@@ -3,7 +3,7 @@
 //! A live copy gets only the net effect of its source's transactions, in which rows can take each
 //! other's unique keys, even in a cycle. A row whose key another update takes is therefore
 //! published as a delete and an insert, with the updates that take such keys in between. A rank
-//! stays in memory until the commit, so no other write gets one.
+//! must be kept until the commit, so no other write gets one.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,9 @@
 //! The task that [spills](basalt_storage::cold::Spill) the writes of a large transaction to disk on
 //! its leader, and compacts and indexes the resulting files.
 
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
@@ -20,6 +22,8 @@ use crate::wait;
 
 /// The interval at which a write checks whether its transaction's spill has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval at which a wait for a temporary file checks whether its transaction has ended.
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The factor by which a time slice exceeds that of a flush, because a statement waits for the
 /// result.
 const SLICE_FACTOR: usize = 4;
@@ -34,6 +38,9 @@ pub async fn wait_until_spilled(
     id: TransactionId,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    if has_many_ranks(&instance.borrow(), id) {
+        wait::boxed(|| spool_ranks(instance, id, interrupt)).await?;
+    }
     if !is_spill_due(&instance.borrow(), id) {
         return Ok(());
     }
@@ -46,6 +53,46 @@ pub async fn wait_until_spilled(
     instance.borrow_mut().transactions.spill_all_writes(id);
     finish_due_spills(instance, id, interrupt).await?;
     check_growth(&instance.borrow(), id)
+}
+
+async fn spool_ranks(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    basalt_runtime::sometimes!("transaction: the ranks of its writes are spooled");
+    let space = {
+        let state = instance.borrow();
+        state.env.spool_space(&state.memory.budgets.instance)
+    };
+    let spool = || instance.borrow_mut().transactions.poll_spool_ranks(id, &space);
+    wait_for_ranks(instance, interrupt, spool).await
+}
+
+/// Waits until `poll`, which accesses the temporary file with the ranks of an open transaction, is
+/// ready. It must fail once that transaction has ended.
+///
+/// # Errors
+/// The error of `poll` or of `interrupt`.
+pub async fn wait_for_ranks(
+    instance: &InstanceHandle,
+    interrupt: &Interrupt,
+    mut poll: impl FnMut() -> Poll<SqlResult<()>>,
+) -> SqlResult<()> {
+    let mut result = poll();
+    loop {
+        if let Poll::Ready(result) = result {
+            return result;
+        }
+        interrupt.check()?;
+        // The file goes away with its transaction, which wakes no task.
+        let timer = {
+            let env = &mut instance.borrow_mut().env;
+            env.deadline(env.now.mono + END_CHECK_INTERVAL)
+        };
+        let polled = wait::with_timeout(poll_fn(|_| poll().map(Some)), timer).await;
+        result = polled.map_or(Poll::Pending, Poll::Ready);
+    }
 }
 
 async fn finish_due_spills(
@@ -204,12 +251,17 @@ fn is_spill_due(state: &State, id: TransactionId) -> bool {
     state.transactions.may_spill() && state.transactions.is_spill_due(id, spill_limits(state))
 }
 
+#[inline(always)]
+fn has_many_ranks(state: &State, id: TransactionId) -> bool {
+    state.transactions.may_spill() && state.transactions.has_many_ranks(id)
+}
+
 impl State {
     /// Returns the transaction of `context` if it must spill before it buffers more writes.
     #[inline]
     pub fn transaction_to_spill(&self, context: &SessionContext) -> Option<TransactionId> {
         let id = context.transaction.as_ref().filter(|_| self.transactions.may_spill())?.id();
-        is_spill_due(self, id).then_some(id)
+        (is_spill_due(self, id) || has_many_ranks(self, id)).then_some(id)
     }
 
     /// Converts the failure of a spill to the error that the waiting statement reports.

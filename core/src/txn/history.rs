@@ -168,12 +168,13 @@ fn with_history(
     buffer: &WriteBuffer,
     writes: Vec<RowWrite>,
 ) -> SqlResult<LoggedWrites> {
-    scope.check_order(buffer.unordered_tables())?;
+    scope.check_order(buffer.orders.unordered_tables())?;
     if buffer.has_many_versions() {
         return Err(transaction_lost());
     }
     let mut builder = EntryBuilder::default();
-    builder.add_buffered(scope, Some(buffer), &mut writes.into())?;
+    let added = builder.add_buffered(scope, Some(buffer), &mut writes.into())?;
+    assert!(added.is_ready(), "the ranks of a few versions are in memory");
     Ok(builder.take_entry().unwrap_or_default())
 }
 

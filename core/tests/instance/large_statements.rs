@@ -5,7 +5,7 @@ use basalt_runtime::probe;
 
 use super::cold_tables::OTHER;
 use super::golden::Session;
-use super::world::cluster_of;
+use super::world::{change_limits, cluster_of};
 use super::*;
 
 const STATEMENT_MEMORY: usize = 1 << 20;
@@ -522,4 +522,29 @@ fn copy_of_narrow_rows_leaves_room_for_their_foreign_keys() {
     let data: String = (0..4 * ROWS).map(|id| format!("{id}\t1\t1\n")).collect();
     let response = copy(&mut session.world, "item", &data);
     assert!(response.contains("COPY 28000"), "{response}");
+}
+
+#[test]
+fn changed_keys_of_a_published_table_are_decoded_as_updates() {
+    let setup = "create publication changes for table p";
+    on_loaded_clusters(setup, |session| {
+        let change = "update p set id = lpad((n + 10000)::text, 160, '0')";
+        // Each change has its old key, its new key and `n`, in this order.
+        let updates = r"select count(*), count(*) filter (where
+                m[1]::int = m[3]::int and m[2]::int = m[3]::int + 10000)
+            from pg_logical_slot_get_changes('s', null, null),
+                regexp_match(data, 'UPDATE: old-key: \D*(\d+)\D*(\d+)\D*(\d+)') m
+            where data like 'table%'";
+        let statements = [
+            ("select pg_create_logical_replication_slot('s', 'test_decoding')", "(s,"),
+            ("begin; savepoint s; update p set id = id || '0' where n % 2 = 0", "UPDATE 3500"),
+            (&format!("rollback to s; {change} where n > 1; {change} where n = 1"), "UPDATE 1"),
+            ("commit", "COMMIT"),
+        ];
+        expect_all(session, &statements);
+        change_limits(&mut session.world, |limits| limits.statement_memory = 64 << 20);
+        session.expect(updates, "7000 | 7000\n");
+        session.expect("select pg_drop_replication_slot('s')", "SELECT 1");
+        assert_reached("transaction: the ranks of its writes are spooled");
+    });
 }

@@ -14,6 +14,7 @@
 //! Each version is complete in itself, so the versions can be divided among any number of entries.
 
 use std::collections::VecDeque;
+use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, TableId, wire_struct};
 use basalt_exec::{Rank, RowOrder};
@@ -161,15 +162,16 @@ impl EntryBuilder {
 
     /// Removes the first of the newest `writes` of `buffer`, and adds all versions of their rows.
     /// Stops early when an entry is full, after which the call must be repeated with the rest.
+    /// The same holds if it returns `Pending`, because it must wait for ranks that are on disk.
     ///
     /// # Errors
-    /// `XX000` if `buffer` no longer has one of the rows.
+    /// `XX000` if `buffer` no longer has one of the rows, or `58030` if the ranks cannot be read.
     pub fn add_buffered(
         &mut self,
         context: &impl CommitContext,
         buffer: Option<&WriteBuffer>,
         writes: &mut VecDeque<RowWrite>,
-    ) -> SqlResult<()> {
+    ) -> Poll<SqlResult<()>> {
         while let Some(newest) = writes.pop_front() {
             let Some(buffer) = buffer.filter(|_| context.has_history(newest.table)) else {
                 // The table may have lost its history since the previous call.
@@ -183,22 +185,26 @@ impl EntryBuilder {
             for (statement, row) in buffer.versions_of(&place).skip(self.added_versions) {
                 if self.is_full() {
                     writes.push_front(newest);
-                    return Ok(());
+                    return Poll::Ready(Ok(()));
                 }
+                let Poll::Ready(order) = buffer.orders.poll_order(statement, &place)? else {
+                    writes.push_front(newest);
+                    return Poll::Pending;
+                };
                 let is_newest = self.added_versions == 0;
                 let row =
                     if is_newest { place.row.clone() } else { row.map(Bytes::copy_from_slice) };
-                let (write, order) =
-                    (RowWrite { row, ..place.clone() }, buffer.order_of(statement, &place));
+                let write = RowWrite { row, ..place.clone() };
                 self.add(context, RowVersion { write, statement, order, is_newest });
                 self.added_versions += 1;
             }
             if std::mem::take(&mut self.added_versions) == 0 {
-                return Err(SqlError::internal("a write has left its buffer during the commit"));
+                let message = "a write has left its buffer during the commit";
+                return Poll::Ready(Err(SqlError::internal(message)));
             }
             self.end_row(context);
         }
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 
     /// Adds one version. [`EntryBuilder::end_row`] must follow the last one.

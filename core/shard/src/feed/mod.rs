@@ -25,7 +25,7 @@ mod log;
 mod record;
 mod replaced_rows;
 
-pub use crate::write_buffer::{HIDDEN_RANK, hidden_order};
+pub use crate::write_orders::{HIDDEN_RANK, hidden_order};
 pub use history::{CommitContext, EntryBuilder, LoggedWrites, Origin, RowVersion, WriteHistory};
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
 pub use record::{ChangePosition, FeedRecord, Previous, RecordKey, RowChange, StagedChanges};

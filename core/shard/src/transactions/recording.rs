@@ -102,7 +102,7 @@ impl Transactions {
         {
             // The orders must be rolled back even if none of the writes gets buffered.
             open.has_partial_statement = true;
-            open.writes.add_orders(progress.completed_statements + 1, writes, orders);
+            open.writes.orders.add(progress.completed_statements + 1, writes, orders);
         }
     }
 

@@ -9,8 +9,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::task::Poll;
 
 use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
+use basalt_exec::SpoolSpace;
 use basalt_exec::constraints::constraint_locks::{UNIQUE_VALUES, is_pseudo_bucket};
 use basalt_plan::RowLock;
 use basalt_storage::cold::{Spill, SpillWork};
@@ -35,6 +37,8 @@ const FREE_MEMORY_DIVISOR: u64 = 4;
 /// number, or than `SMALLEST_SPILL_BYTES_MAX` if that is less.
 const SMALLEST_SPILL_DIVISOR: u64 = 8;
 const SMALLEST_SPILL_BYTES_MAX: u64 = 4 << 20;
+/// The ranks of a transaction are spooled once they take its memory limit divided by this number.
+const RANKS_DIVISOR: usize = 64;
 
 impl OpenTransaction {
     /// Checks that releasing locks has not let another transaction change a written row. Fails with
@@ -101,6 +105,28 @@ impl Transactions {
     #[inline(always)]
     pub fn may_spill(&self) -> bool {
         self.may_spill
+    }
+
+    /// Returns whether the transaction `id` must spool its [ranks](crate::write_orders) before it
+    /// buffers more writes.
+    pub fn has_many_ranks(&self, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| {
+            open.writes.orders.unspooled_bytes() > open.memory.limit() / RANKS_DIVISOR
+        })
+    }
+
+    /// Moves the ranks of the transaction `id` to a spool in `space`, but charges that to the
+    /// transaction's budget.
+    ///
+    /// # Errors
+    /// Fails if memory or temporary space is exhausted, or if the transaction is no longer open.
+    pub fn poll_spool_ranks(
+        &mut self,
+        id: TransactionId,
+        space: &SpoolSpace,
+    ) -> Poll<SqlResult<()>> {
+        let open = self.open.get_mut(&id).ok_or_else(transaction_lost)?;
+        open.writes.orders.poll_spool(|| space.charged_to(open.memory.budget()).spool())
     }
 
     /// Returns whether any open transaction has spilled writes.

@@ -28,6 +28,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use basalt_base::{
@@ -51,7 +52,7 @@ use basalt_storage::{DIRECTORY_INDEX, Store};
 use basalt_types::RowWrite;
 
 use crate::cold;
-use crate::cold::spill::wait_until_spilled;
+use crate::cold::spill::{wait_for_ranks, wait_until_spilled};
 use crate::env::Env;
 use crate::memory::{wait_for_memory, with_size_hint};
 use crate::replicas::Replicas;
@@ -68,6 +69,8 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// depend on an unreachable replica set. The lock is then released for the same duration so that
 /// others can write.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a commit of writes in memory waits before it looks again for ranks that are on disk.
+const RANKS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of rows that are checked per turn.
 const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
 /// The same for rows that must be copied from a transaction's buffer first.
@@ -372,11 +375,12 @@ impl<'a> LargeCommit<'a> {
                 let count = entry_batch_len(writes.as_slice(), entry_rows);
                 batch.extend(writes.by_ref().take(count));
             }
-            self.build(|builder, scope, buffer| {
+            let added = self.build(|builder, scope, buffer| {
                 if !is_transaction {
-                    return scope.add_statement(builder, batch.drain(..), &mut orders);
+                    scope.add_statement(builder, batch.drain(..), &mut orders)?;
+                    return Ok(Poll::Ready(()));
                 }
-                builder.add_buffered(scope, buffer, &mut batch)
+                Ok(builder.add_buffered(scope, buffer, &mut batch)?)
             })?;
             let mut is_first = true;
             while let Some(entry) = self.builder.take_entry() {
@@ -385,6 +389,9 @@ impl<'a> LargeCommit<'a> {
                     self.next_turn().await?;
                 }
                 self.append(&entry)?;
+            }
+            if added.is_pending() {
+                wait::pause_for(self.instance, RANKS_POLL_INTERVAL).await;
             }
             if basalt_runtime::buggify!("transaction: delay between intent entries") {
                 wait::pause(self.instance).await;
@@ -397,9 +404,9 @@ impl<'a> LargeCommit<'a> {
     ///
     /// The scope is determined anew each time, because the creation of a slot waits only
     /// for the large commits that have logged an entry.
-    fn build<F>(&mut self, add: F) -> Result<(), LargeCommitError>
+    fn build<T, F>(&mut self, add: F) -> Result<T, LargeCommitError>
     where
-        F: FnOnce(&mut EntryBuilder, &HistoryScope<'_>, Option<&WriteBuffer>) -> SqlResult<()>,
+        F: FnOnce(&mut EntryBuilder, &HistoryScope<'_>, Option<&WriteBuffer>) -> SqlResult<T>,
     {
         let (state, id) = (self.instance.borrow(), self.transaction.map(|progress| progress.id));
         let scope = HistoryScope::new(&state.replicas, id).map_err(LargeCommitError::Failed)?;
@@ -407,7 +414,7 @@ impl<'a> LargeCommit<'a> {
         if id.is_some() && buffer.is_none() && !scope.is_empty() {
             return Err(LargeCommitError::LeadershipLost);
         }
-        let unordered = buffer.into_iter().flat_map(WriteBuffer::unordered_tables);
+        let unordered = buffer.into_iter().flat_map(|buffer| buffer.orders.unordered_tables());
         let added =
             scope.check_order(unordered).and_then(|()| add(&mut self.builder, &scope, buffer));
         added.map_err(LargeCommitError::Failed)
@@ -458,16 +465,16 @@ impl<'a> LargeCommit<'a> {
                         rows.hold(&pins.map_err(LargeCommitError::Failed)?);
                     }
                 }
+                let orders = self.orders_of(progress.id, &versions).await?;
                 self.wait_for_window().await;
                 let newest = versions.iter().filter(|version| version.is_newest);
                 let newest = Vec::from_iter(newest.map(|newest| newest.write.clone()));
                 self.admit_growth(&newest).await?;
                 self.admit_staged(&newest).await?;
-                self.build(|builder, scope, buffer| {
-                    let buffer = buffer.ok_or_else(transaction_lost)?;
-                    for SpilledVersion { write, position, is_newest } in versions {
+                self.build(|builder, scope, _| {
+                    for (version, order) in versions.into_iter().zip(orders) {
+                        let SpilledVersion { write, position, is_newest } = version;
                         let statement = statement_at(position);
-                        let order = buffer.order_of(statement, &write);
                         builder.add(scope, RowVersion { write, statement, order, is_newest });
                     }
                     if is_done {
@@ -489,6 +496,30 @@ impl<'a> LargeCommit<'a> {
             self.keep_spilled_writes(progress.id).await?;
         }
         Ok(())
+    }
+
+    /// Returns the order of each of the spilled `versions` of the transaction `id`.
+    async fn orders_of(
+        &self,
+        id: TransactionId,
+        versions: &[SpilledVersion],
+    ) -> Result<Vec<RowOrder>, LargeCommitError> {
+        let (mut orders, mut is_lost) = (Vec::with_capacity(versions.len()), false);
+        let read = || {
+            let state = self.instance.borrow();
+            let buffer = state.transactions.writes_of(id);
+            is_lost = buffer.is_none();
+            let buffer = buffer.ok_or_else(transaction_lost)?;
+            for SpilledVersion { write, position, .. } in &versions[orders.len()..] {
+                orders.push(ready!(buffer.orders.poll_order(statement_at(*position), write))?);
+            }
+            Poll::Ready(Ok(()))
+        };
+        match wait_for_ranks(self.instance, self.interrupt, read).await {
+            Ok(()) => Ok(orders),
+            Err(_) if is_lost => Err(LargeCommitError::LeadershipLost),
+            Err(error) => Err(LargeCommitError::Failed(error)),
+        }
     }
 
     /// Hands the spilled writes of the transaction `id` to the replica, so that readers need not
