@@ -238,16 +238,20 @@ impl Prepared {
         Prepared { procedural: Some(Arc::new(plan)), ..outer }
     }
 
-    /// Returns whether the statement can change any number of rows, and could then run again in its
-    /// [oversized](Prepared::is_oversized) form.
-    pub fn may_be_oversized(&self) -> bool {
+    /// Returns whether the statement can change any number of rows, and has an
+    /// [oversized](Prepared::is_oversized) form for that case.
+    pub fn has_oversized_form(&self) -> bool {
         let mut ctes = self.subqueries.iter().map(|subquery| &subquery.plan);
-        let effects = &self.access.effects;
         (self.is_unbounded(&self.plan) || ctes.any(|plan| self.is_unbounded(plan)))
-            && !(effects.may_wait || effects.has_lasting_effects || effects.notifies)
             && self.procedural.is_none()
-            && self.analyze.is_none()
             && !self.access.is_internal
+    }
+
+    /// Returns whether the statement can run again in its oversized form after it has run out of
+    /// memory, because a rollback undoes all its effects.
+    pub fn may_be_oversized(&self) -> bool {
+        let effects = &self.access.effects;
+        self.has_oversized_form() && !(effects.may_wait || effects.has_lasting_effects)
     }
 
     /// Returns whether `command`, a plan of this statement, can change any number of rows.

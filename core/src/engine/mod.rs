@@ -725,12 +725,14 @@ async fn execute_any_size(
     call: &Call<'_>,
     rows: &mut dyn RowSink,
 ) -> Outcome {
-    let is_expected =
-        call.prepared.may_be_oversized() && boxed(|| oversized::is_expected(instance, call)).await;
+    let is_expected = call.prepared.has_oversized_form()
+        && boxed(|| oversized::is_expected(instance, call)).await;
     let plan = if is_expected { boxed(|| oversized::plan(instance, call)).await } else { None };
     let plan = match plan {
         Some(plan) => plan,
         None => {
+            let channel_actions = &call.context.channels.statement_actions;
+            let earlier_actions = channel_actions.borrow().count();
             let outcome = execute(instance, call, None, rows).await;
             if !outcome.result.as_ref().is_err_and(|error| oversized::is_due_after(call, error)) {
                 return outcome;
@@ -738,6 +740,7 @@ async fn execute_any_size(
             let Some(plan) = boxed(|| oversized::plan(instance, call)).await else {
                 return outcome;
             };
+            channel_actions.borrow_mut().truncate(earlier_actions);
             boxed(|| oversized::undo_attempt(instance, call)).await;
             plan
         }

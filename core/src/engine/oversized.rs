@@ -30,8 +30,8 @@ pub fn is_due_after(call: &Call<'_>, error: &SqlError) -> bool {
         && call.prepared.may_be_oversized()
 }
 
-/// Returns whether the statement of `call`, which [may be oversized](Prepared::may_be_oversized),
-/// should take its procedural form from the start.
+/// Returns whether the statement of `call` should take its
+/// [oversized form](Prepared::has_oversized_form) from the start.
 pub async fn is_expected(instance: &InstanceHandle, call: &Call<'_>) -> bool {
     let limit = instance.borrow().env.config.limits.statement_memory as u64;
     let known = known_bytes(&instance.borrow(), call.prepared);

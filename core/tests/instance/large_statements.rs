@@ -548,3 +548,25 @@ fn changed_keys_of_a_published_table_are_decoded_as_updates() {
         assert_reached("transaction: the ranks of its writes are spooled");
     });
 }
+
+#[test]
+fn analyzed_statement_and_one_with_lasting_effects_run_in_batches() {
+    let session = &mut session_on(1, "serializable");
+    let statements = [
+        (&format!("explain analyze {PARENTS}")[..], "Execution Time"),
+        ("explain analyze update p set v = q.n from p q where p.id = q.id", "Execution Time"),
+        ("select count(*) from p where v = n", "\n7000\n"),
+        ("update p set v = 1 where pg_try_advisory_xact_lock(1)", "UPDATE 7000"),
+    ];
+    expect_all(session, &statements);
+    // The size of a join is not predicted, so the first attempt sends notifications and fails.
+    let join = "update p set v = p.v + 1 from p q where p.id = q.id
+        returning case when p.n % 1000 = 0 then pg_notify('changes', 'sent=' || random()) end";
+    session.world.connect(0, OTHER);
+    session.world.expect(0, OTHER, &[("listen changes", "LISTEN")]);
+    session.expect(join, "UPDATE 7000");
+    session.world.run(Duration::from_secs(1));
+    assert_eq!(session.world.response(0, OTHER).unwrap().0.matches("sent=").count(), 7);
+    session.expect("select min(v), max(v) from p", "2 | 2\n");
+    check_released(&mut session.world);
+}
