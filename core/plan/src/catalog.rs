@@ -138,6 +138,10 @@ pub trait Catalog {
     fn cluster_format(&self) -> FormatVersion {
         FormatVersion::CURRENT
     }
+    /// Returns the memory limit of one statement on this instance, in bytes.
+    fn statement_memory(&self) -> usize {
+        usize::MAX
+    }
     /// Returns the name of the database whose objects these are.
     fn database_name(&self) -> &str {
         basalt_catalog::databases::DEFAULT_NAME

@@ -29,6 +29,10 @@ use basalt_types::schema::TableDef;
 use crate::lazy;
 use crate::lifting::lift_calls;
 
+/// The least memory that a part takes for each value of a CTE that it contains, in bytes. A join in
+/// the remainder is slower, so it is chosen only if the values would fill the statement's memory.
+const CTE_VALUE_BYTES: f64 = 128.0;
+
 /// A subtree that has been taken out of the plan.
 struct Subtree {
     plan: Logical,
@@ -52,6 +56,8 @@ pub struct Parts {
     pub is_lazy: bool,
     /// Whether the statement is [oversized](Prepared::is_oversized).
     pub is_oversized: bool,
+    /// The memory limit of the statement, in bytes.
+    pub memory: usize,
     is_in_subquery: Cell<bool>,
     subtrees: RefCell<Vec<Subtree>>,
     /// The number of plan nodes that have stayed in the remainder because of user code or locks.
@@ -66,6 +72,12 @@ impl Parts {
     /// Returns whether any operator of the remainder calls user code or locks rows on demand.
     pub fn has_calls(&self) -> bool {
         self.calls.get() > 0
+    }
+
+    /// Returns whether a CTE with these estimated `rows` and `columns` is too large to be contained
+    /// in a part, so that the remainder must join it.
+    pub fn is_large_cte(&self, rows: f64, columns: usize) -> bool {
+        !self.is_lazy && rows * columns.max(1) as f64 * CTE_VALUE_BYTES > self.memory as f64
     }
 
     /// Calls `plan` to plan the subquery or CTE whose result is the parameter number `param`.
@@ -118,6 +130,17 @@ impl Parts {
         remainder
     }
 
+    /// Returns whether `plan` reads a materialized CTE whose rows may not fit in memory.
+    fn reads_large_cte(&self, plan: &mut Logical) -> bool {
+        match plan {
+            Logical::CteScan(scan) => {
+                let is_large = self.is_large_cte(scan.rows as f64, scan.columns.len());
+                scan.param < WORKING_TABLE && (self.is_oversized || is_large)
+            }
+            plan => plan.inputs_mut().into_iter().any(|input| self.reads_large_cte(input)),
+        }
+    }
+
     /// Replaces the parts of `plan` with scans.
     fn extract(&self, plan: &mut Logical, Demand { may_stop, is_fetched }: Demand) {
         let keeps_locks = may_stop && plan.locks_on_demand() || plan.locks_after_changes();
@@ -126,7 +149,7 @@ impl Parts {
         let has_calls =
             plan.calls_user_code() || self.outputs_call(plan) || keeps_locks || waits_for_fetch;
         // A part would need all rows of the CTE in memory.
-        if has_calls || self.is_oversized && reads_cte(plan) {
+        if has_calls || self.reads_large_cte(plan) {
             if has_calls || matches!(plan, Logical::LockRows { .. }) {
                 self.calls.update(|calls| calls + 1);
             }
@@ -283,14 +306,6 @@ fn has_expr(plan: &mut Logical, is_wanted: fn(&Expr) -> bool) -> bool {
     let mut is_found = false;
     plan.rewrite_exprs(&mut |expr| is_found = is_found || is_wanted(expr));
     is_found
-}
-
-/// Returns whether `plan` reads a materialized CTE.
-fn reads_cte(plan: &mut Logical) -> bool {
-    match plan {
-        Logical::CteScan(scan) => scan.param < WORKING_TABLE,
-        plan => plan.inputs_mut().into_iter().any(reads_cte),
-    }
 }
 
 fn scans_of(plan: &mut Logical) -> Vec<Scan> {

@@ -51,7 +51,7 @@ pub fn prepare(
 }
 
 /// Like [`prepare()`], but returns the [oversized](Prepared::is_oversized) form of a statement that
-/// [may have one](Prepared::may_be_oversized).
+/// [has one](Prepared::has_oversized_form).
 pub fn prepare_oversized(
     stmt: &Stmt,
     source: &Source<'_>,
@@ -224,6 +224,7 @@ fn plan_statement(
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
     planner.parts.is_oversized = reasons.is_oversized;
+    planner.parts.memory = context.catalog.statement_memory();
     planner.parts.is_lazy = matches!(stmt, Stmt::InRoutine(_, variables) if variables.is_lazy);
     planner.routings = binder.routings()?;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
@@ -335,6 +336,9 @@ struct Planner<'a> {
     /// Becomes [`Prepared::routings`].
     routings: Vec<Arc<Routing>>,
     parts: Parts,
+    /// While a data-modifying CTE of a procedural statement is planned, the highest estimate of the
+    /// rows of its queries.
+    largest_source: Cell<Option<f64>>,
     /// The partitions that the plans scan in place of partitioned tables.
     partitions: RefCell<BTreeSet<TableId>>,
     /// The parameters that the optimized plans and expressions read.
@@ -370,6 +374,7 @@ impl<'a> Planner<'a> {
             changed_tables: None,
             routings: Vec::new(),
             parts: Parts::default(),
+            largest_source: Cell::new(None),
             partitions: RefCell::default(),
             used_params: RefCell::default(),
         }
@@ -554,7 +559,13 @@ impl<'a> Planner<'a> {
                 (Plan::Query(self.lower(plan)), false)
             }
             SubqueryBody::Dml { change, is_referenced } => {
-                (self.change(BoundStatement::clone(change)).0, !is_referenced)
+                self.largest_source.set(Some(0.0));
+                let (plan, columns) = self.change(BoundStatement::clone(change));
+                let rows = self.largest_source.take().unwrap_or(0.0);
+                if self.parts.is_large_cte(rows, columns.map_or(0, |columns| columns.len())) {
+                    self.estimator.record_cte_rows(param, rows);
+                }
+                (plan, !is_referenced)
             }
         };
         Subquery { kind: subquery.kind, plan, runs_after_main }
@@ -696,7 +707,11 @@ impl<'a> Planner<'a> {
     }
 
     fn lower(&self, plan: Logical) -> Physical {
-        if self.changed_tables.is_some() { self.parts.divide(plan) } else { lower(plan) }
+        if self.changed_tables.is_none() {
+            return lower(plan);
+        }
+        self.largest_source.update(|rows| rows.map(|rows| rows.max(self.estimator.rows(&plan))));
+        self.parts.divide(plan)
     }
 
     /// Inlines the CTEs that are not materialized, and assigns final parameter numbers to the

@@ -36,7 +36,13 @@ const CALLS: &str = "select nextval('calls') - 1, setval('calls', 0)";
 
 /// Returns a session at the isolation `level` on `sets` replica sets that have the empty tables.
 fn session_on(sets: u8, level: &str) -> Session {
+    session_within(sets, level, basalt_core::Limits::default().working_memory)
+}
+
+/// Like [`session_on`], where all sessions of an instance together have `working_memory` bytes.
+fn session_within(sets: u8, level: &str, working_memory: usize) -> Session {
     let world = cluster_of(sets, 1, |limits| {
+        limits.working_memory = working_memory;
         (limits.statement_memory, limits.spill_from) = (STATEMENT_MEMORY, STATEMENT_MEMORY / 4 * 3);
         limits.entry_rows = 128;
         limits.cold = ColdLimits::for_memory(4 * STATEMENT_MEMORY as u64);
@@ -525,6 +531,28 @@ fn copy_of_narrow_rows_leaves_room_for_their_foreign_keys() {
 }
 
 #[test]
+fn analyzed_statement_and_one_with_lasting_effects_run_in_batches() {
+    let session = &mut session_on(1, "serializable");
+    let statements = [
+        (&format!("explain analyze {PARENTS}")[..], "Execution Time"),
+        ("explain analyze update p set v = q.n from p q where p.id = q.id", "Execution Time"),
+        ("select count(*) from p where v = n", "\n7000\n"),
+        ("update p set v = 1 where pg_try_advisory_xact_lock(1)", "UPDATE 7000"),
+    ];
+    expect_all(session, &statements);
+    // The size of a join is not predicted, so the first attempt sends notifications and fails.
+    let join = "update p set v = p.v + 1 from p q where p.id = q.id
+        returning case when p.n % 1000 = 0 then pg_notify('changes', 'sent=' || random()) end";
+    session.world.connect(0, OTHER);
+    session.world.expect(0, OTHER, &[("listen changes", "LISTEN")]);
+    session.expect(join, "UPDATE 7000");
+    session.world.run(Duration::from_secs(1));
+    assert_eq!(session.world.response(0, OTHER).unwrap().0.matches("sent=").count(), 7);
+    session.expect("select min(v), max(v) from p", "2 | 2\n");
+    check_released(&mut session.world);
+}
+
+#[test]
 fn changed_keys_of_a_published_table_are_decoded_as_updates() {
     let setup = "create publication changes for table p";
     on_loaded_clusters(setup, |session| {
@@ -550,23 +578,24 @@ fn changed_keys_of_a_published_table_are_decoded_as_updates() {
 }
 
 #[test]
-fn analyzed_statement_and_one_with_lasting_effects_run_in_batches() {
-    let session = &mut session_on(1, "serializable");
-    let statements = [
-        (&format!("explain analyze {PARENTS}")[..], "Execution Time"),
-        ("explain analyze update p set v = q.n from p q where p.id = q.id", "Execution Time"),
-        ("select count(*) from p where v = n", "\n7000\n"),
-        ("update p set v = 1 where pg_try_advisory_xact_lock(1)", "UPDATE 7000"),
-    ];
-    expect_all(session, &statements);
-    // The size of a join is not predicted, so the first attempt sends notifications and fails.
-    let join = "update p set v = p.v + 1 from p q where p.id = q.id
-        returning case when p.n % 1000 = 0 then pg_notify('changes', 'sent=' || random()) end";
-    session.world.connect(0, OTHER);
-    session.world.expect(0, OTHER, &[("listen changes", "LISTEN")]);
-    session.expect(join, "UPDATE 7000");
-    session.world.run(Duration::from_secs(1));
-    assert_eq!(session.world.response(0, OTHER).unwrap().0.matches("sent=").count(), 7);
-    session.expect("select min(v), max(v) from p", "2 | 2\n");
-    check_released(&mut session.world);
+fn statement_with_a_trigger_joins_a_large_with_query() {
+    let setup =
+        "create trigger a before update or delete on p for each row execute function pass();
+        analyze";
+    for (sets, level) in [(1, "read committed"), (3, "serializable")] {
+        let session = &mut session_within(sets, level, 3 * STATEMENT_MEMORY);
+        expect_all(session, &[(PARENTS, "7000"), (CHILDREN, "7000"), (setup, "ANALYZE")]);
+        let copied = "with copied as materialized (select id, p from c)
+            update p set v = copied.id from copied where p.id = copied.p";
+        let moved = "with moved as (delete from c where id > 0 returning *)
+            delete from p using moved where p.id = moved.p and moved.id > 1";
+        let statements = [
+            (copied, "UPDATE 7000"),
+            ("select count(*) from p where v = n", "\n7000\n"),
+            (moved, "DELETE 6999"),
+            ("select (select count(*) from c), count(*) from p", "0 | 1\n"),
+        ];
+        expect_all(session, &statements);
+        check_released(&mut session.world);
+    }
 }

@@ -44,7 +44,7 @@ impl RowStore {
     /// Creates a store for the rows of a CTE or part of the procedural statement `prepared`. If
     /// that may have many rows to write, the store leaves most of the memory to its batches.
     pub fn for_statement(prepared: &Prepared) -> RowStore {
-        let is_buffer = prepared.is_oversized() || prepared.has_modifying_cte();
+        let is_buffer = prepared.procedural.as_ref().is_some_and(|plan| !plan.tables.is_empty());
         RowStore { is_buffer, ..RowStore::default() }
     }
 

@@ -92,6 +92,11 @@ impl<'a> Estimator<'a> {
         self.ctes.borrow_mut().insert(param, CteProfile { rows, columns });
     }
 
+    /// Records that the CTE with the number `param` has `rows` rows, whose values are unknown.
+    pub fn record_cte_rows(&self, param: usize, rows: f64) {
+        self.ctes.borrow_mut().insert(param, CteProfile { rows, columns: Vec::new() });
+    }
+
     /// Records the `cost` of one of the statement's plans.
     pub fn record_cost(&self, cost: f64) {
         self.cost.update(|total| total + cost);

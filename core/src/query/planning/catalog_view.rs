@@ -100,6 +100,10 @@ impl Catalog for CatalogView<'_> {
         self.ring.format()
     }
 
+    fn statement_memory(&self) -> usize {
+        self.state.with(|state| state.env.config.limits.statement_memory)
+    }
+
     fn database_name(&self) -> &str {
         self.ring.catalog.database_name()
     }
