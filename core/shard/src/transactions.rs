@@ -94,8 +94,8 @@ use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
 use errors::conflict;
 pub use errors::{
-    no_leader, not_repeatable, read_conflict, row_locked, rows_moved, transaction_lost,
-    with_conflict_of,
+    no_leader, not_repeatable, read_conflict, row_locked, rows_moved, schema_change_in_doubt,
+    transaction_lost, with_conflict_of,
 };
 use missing_writes::MissingWrites;
 pub use spill_state::{SpillLimits, SpillTask};

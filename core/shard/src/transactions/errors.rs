@@ -35,6 +35,12 @@ pub fn row_locked() -> SqlError {
     conflict("another transaction has locked a row that it wrote")
 }
 
+/// Returns the serialization failure (`40001`) for a snapshot that cannot tell whether it includes
+/// a prepared schema change.
+pub fn schema_change_in_doubt() -> SqlError {
+    conflict("its snapshot was taken while a schema change was committing")
+}
+
 pub(super) fn conflict(reason: &str) -> SqlError {
     let message = "could not serialize access due to concurrent update";
     SqlError::new(SqlState::SerializationFailure, message)

@@ -90,7 +90,7 @@ impl OpenTransaction {
             && (!self.is_read_committed || self.gc_pin.is_some())
             && progress.first_answered.is_some();
         if is_kept && self.lacks_prepared_writes(shard) {
-            return Err(conflict("its snapshot was taken while a schema change was committing"));
+            return Err(super::schema_change_in_doubt());
         }
         // A handover waits for such a transaction, or aborts it.
         Ok(is_kept && !self.draft.pins_buckets && !self.has_moved_tables(shard))

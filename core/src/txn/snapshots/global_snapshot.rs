@@ -61,7 +61,7 @@ use basalt_base::{
 use basalt_exec::Memory;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{schema_change_in_doubt, transaction_lost};
 
 use crate::errors::no_leader;
 use crate::message::{ResponseKind, ShardRequest, SnapshotCoverage};
@@ -335,7 +335,7 @@ pub async fn pin_snapshot(
     if by_primary.contains_key(&GroupId::RING) {
         // The ring is not frozen, so it could commit the schema change between two snapshots.
         basalt_runtime::sometimes!("statement: global snapshot meets a prepared schema change");
-        return Err(transaction_lost());
+        return Err(schema_change_in_doubt());
     }
     let committed = by_primary.into_iter().map(async |(primary, transactions)| {
         let request = ShardRequest::ListCommitted { transactions, stamp };
