@@ -221,7 +221,7 @@ fn only_tables_that_declare_no_placement_go_home() {
             ("alter system set default_placement = local", "Use sharded or home"),
             ("alter database basalt set basalt.replicasets = 0", "22023"),
             ("set basalt.replicasets = 2", "can only be set for a database"),
-            ("set default_placement = sharded", "Use ALTER SYSTEM"),
+            ("set default_placement = sharded", "use ALTER SYSTEM"),
             ("alter role admin set basalt.replicasets = 2", "can only be set for a database"),
         ],
     );
