@@ -29,6 +29,9 @@ use crate::wait;
 /// How long a part waits for its predecessor or for a schema change before the source must resend
 /// it.
 const PART_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the last part waits for a fenced table. Its buckets are frozen meanwhile, and it is
+/// outdated anyway if the schema change commits.
+const FENCE_TIMEOUT: Duration = Duration::from_millis(30);
 /// The interval at which the sources of staged rows are asked whether they still need them.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -56,9 +59,16 @@ pub async fn ingest(
         }
         wait_for_memory(instance, Store::memory_for(&part.rows), interrupt).await?;
     }
-    let deadline = instance.borrow().env.now.mono + PART_TIMEOUT;
+    let began = instance.borrow().env.now.mono;
     while !instance.borrow().is_ready_for(&part, schema, versions) {
-        if instance.borrow().env.now.mono >= deadline {
+        let waited = instance.borrow().env.now.mono.since(began);
+        if part.is_last
+            && waited >= FENCE_TIMEOUT
+            && instance.borrow().is_changing(schema, versions)
+        {
+            return Err(table_changed());
+        }
+        if waited >= PART_TIMEOUT {
             return Err(migration_error("an earlier part or a schema change is pending"));
         }
         basalt_runtime::sometimes!("buckets: a part waits for its turn");
@@ -103,14 +113,18 @@ fn remove_outdated_rows(
         }
         if part.is_last {
             basalt_runtime::sometimes!("buckets: the last part has a changed table");
-            let error = migration_error("a table has changed");
-            return Err(SqlError::new(SqlState::ObjectInUse, error.message));
+            return Err(table_changed());
         }
         basalt_runtime::sometimes!("buckets: rows of a changed table are not staged");
         part.rows.retain(|row| row.table != *id);
         part.cleared.retain(|table| table != id);
     }
     Ok(())
+}
+
+/// Returns the error that makes the source give up its attempt, and serve its buckets again.
+fn table_changed() -> SqlError {
+    SqlError::new(SqlState::ObjectInUse, migration_error("a table has changed").message)
 }
 
 /// Takes ownership of `buckets`, which the replica set `from` has sent in the attempt numbered
@@ -189,6 +203,14 @@ fn applied_parts(replicas: &Replicas, bucket: BucketId, from: GroupId, attempt: 
 }
 
 impl State {
+    /// Returns whether one of the tables in `versions` is fenced by a schema change that follows
+    /// the version `schema`.
+    fn is_changing(&self, schema: CatalogVersion, versions: &Versions) -> bool {
+        self.replicas.shard.as_ref().is_some_and(|shard| {
+            shard.schema >= schema && versions.keys().any(|table| shard.fenced_by(*table).is_some())
+        })
+    }
+
     /// Returns whether `part` may be appended now: its predecessor is in the log, and the
     /// definitions of its tables are settled and at least as new as those of its source.
     fn is_ready_for(

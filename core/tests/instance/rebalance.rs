@@ -602,6 +602,29 @@ fn migration_survives_the_loss_of_a_part() {
     assert!(world.state(0, |s| s.replicas.owns(bucket)));
 }
 
+#[test]
+fn buckets_do_not_stay_frozen_for_a_schema_change_at_their_destination() {
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    world.expect(0, A, &[("alter system set default_placement = home", "ALTER SYSTEM")]);
+    world.expect(1, A, &[("create table other (id int primary key)", "CREATE TABLE")]);
+    world.nodes[1].drops_outgoing =
+        |body| matches!(body, Body::Request(Request { kind: RequestKind::CommitDraft(_), .. }));
+    world.query(1, A, "begin; alter table other add n int; commit");
+    world.run(Duration::from_millis(50));
+    let has_draft = |s: &State| !s.replicas.shard.as_ref().unwrap().drafts().is_empty();
+    let source = usize::from(world.state(0, has_draft));
+    let bucket = bucket_of(one_account_per_set(&world, 2)[source]);
+    start_migration(&world, source, vec![bucket], GroupId(2 - source as u64));
+    let is_frozen = |s: &State| !s.replicas.shard.as_ref().unwrap().ledger.frozen().is_empty();
+    let mut frozen_ms = 0;
+    for _ in 0..550 {
+        world.run(Duration::from_millis(1));
+        frozen_ms += usize::from(world.state(source, is_frozen));
+    }
+    assert!((10..150).contains(&frozen_ms), "the bucket was frozen for {frozen_ms} ms");
+}
+
 /// Checks that a leaving replica set keeps its copy of the global tables while it may still get
 /// buckets. Without the copy, it would accept writes that the change feed does not read.
 #[test]
