@@ -1,9 +1,12 @@
 //! Tests of statements and transactions whose writes to cold tables do not fit in memory.
 
+use basalt_core::config::ColdLimits;
+
 use super::cold_faults::{cold_paths, loaded_replica_set};
 use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits};
 use super::distributed::replica_sets;
 use super::golden::Session;
+use super::world::cluster_of;
 pub use super::world::spill_early;
 use super::*;
 
@@ -152,6 +155,27 @@ fn failover_discards_flushed_intents() {
     session.expect(TOTALS, LOADED);
     assert!((0..3).all(|at| !has_staged_intents(&session.world, at)));
     session.world.check_stores();
+}
+
+/// A table with intents cannot be flushed, and a follower that catches up nearly always has some.
+#[test]
+fn follower_flushes_between_the_large_commits_that_it_has_missed() {
+    let mut world = cluster_of(1, 3, |limits| limits.cold = ColdLimits::for_memory(16 << 20));
+    let create = "create table t (id int primary key, note text) using vinyl";
+    world.expect(0, ConnId(1), &[(create, "CREATE TABLE")]);
+    world.kill(2);
+    for first in (0..3000).step_by(200) {
+        let rows = format!("{first} + g, repeat('x', 4096) from generate_series(1, 200) g");
+        world.expect(0, ConnId(1), &[(&format!("insert into t select {rows}"), "INSERT 0 200")]);
+    }
+    world.start(2);
+    let applied = |s: &State| s.replicas.shard.as_ref().map(|shard| shard.applied);
+    let (last, mut peak) = (world.state(0, applied), 0);
+    while world.state(2, applied) < last {
+        world.step();
+        peak = peak.max(world.state(2, |s| s.replicas.row_bytes()));
+    }
+    assert!((1 << 20..4 << 20).contains(&peak), "the rows took {peak} bytes");
 }
 
 #[test]

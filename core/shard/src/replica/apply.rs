@@ -142,6 +142,13 @@ impl ShardReplica {
             self.deferred = Default::default();
             let resolved = self.store.resolve_intents(self.budget.rows);
             self.budget.spend(resolved, 0);
+            // The buffer of a cold table counts toward a pause only while it has no intents, so a
+            // follower must not begin the next large transaction in this turn.
+            let is_behind = self.leader_term.is_none() && !self.backlog.is_empty();
+            if is_behind && self.store.has_cold_tables() {
+                self.budget.rows = 0;
+                return false;
+            }
         }
         !self.store.can_resolve_intents()
     }
