@@ -170,6 +170,8 @@ pub struct MemoryView {
     pub limit: u64,
     /// Whether the replica has loaded its rows and applied no entry after its snapshot.
     pub has_only_snapshot: bool,
+    /// Whether the rows of cold tables are being written to disk, which frees them.
+    pub is_flushing: bool,
 }
 
 impl Instance {
@@ -186,6 +188,7 @@ impl Instance {
                     && shard.applied == shard.group.node().snapshot().index
                     && !shard.has_speculative_entries()
             }),
+            is_flushing: state.cold.is_flushing,
         }
     }
 
