@@ -121,6 +121,11 @@ struct Sample {
     reading: ClockReading,
     /// The microseconds by which the instance's monotonic clock is ahead of the leader's.
     mono_offset: i64,
+    /// The leader's monotonic time at which the reading arrived.
+    arrived_us: i64,
+    /// Whether two readings have arrived about as far apart as they were taken. Until then, all of
+    /// them may have waited in a queue, so the sample must not change a time that is already known.
+    is_confirmed: bool,
 }
 
 impl Sample {
@@ -139,14 +144,18 @@ pub struct ClockSamples {
 impl ClockSamples {
     /// Records the `reading` of the instance `id`, which has arrived at `now`.
     pub fn record(&mut self, id: InstanceId, reading: ClockReading, now: Mono) {
-        let mut mono_offset = reading.mono_us.wrapping_sub(micros(now));
+        let (arrived_us, mut is_confirmed) = (micros(now), false);
+        let mut mono_offset = reading.mono_us.wrapping_sub(arrived_us);
         // A delayed report makes the clock seem behind, so the least delayed one counts.
         if let Some(previous) = self.samples.get(&id)
             && previous.reading.local_epoch.abs_diff(reading.local_epoch) <= JUMP_US
         {
             mono_offset = mono_offset.max(previous.mono_offset.wrapping_sub(DRIFT_US));
+            let interval_us = reading.mono_us.wrapping_sub(previous.reading.mono_us);
+            is_confirmed = previous.is_confirmed
+                || interval_us > 0 && arrived_us - previous.arrived_us >= interval_us / 2;
         }
-        self.samples.insert(id, Sample { reading, mono_offset });
+        self.samples.insert(id, Sample { reading, mono_offset, arrived_us, is_confirmed });
     }
 
     /// Sets the leader's `clock` to the median of the instances that satisfy `is_reporting`,
@@ -158,7 +167,9 @@ impl ClockSamples {
         is_reporting: impl Fn(InstanceId) -> bool,
     ) {
         let samples = self.samples.iter().filter(|(id, _)| is_reporting(**id));
-        let samples = samples.map(|(_, sample)| sample);
+        let is_known = clock.is_agreed();
+        let samples =
+            samples.map(|(_, sample)| sample).filter(|sample| sample.is_confirmed || !is_known);
         let mut epochs: Vec<i64> =
             samples.clone().map(|sample| sample.to_leader(sample.reading.local_epoch)).collect();
         if epochs.len() < quorum {
@@ -176,9 +187,9 @@ impl ClockSamples {
     /// Returns the correction that the instance `id` needs in order to agree with the leader's
     /// `clock`, if any.
     pub fn correction(&self, id: InstanceId, clock: &ClusterClock) -> Option<ClockCorrection> {
-        let Sample { reading, mono_offset } = self.samples.get(&id)?;
+        let Sample { reading, mono_offset, is_confirmed, .. } = self.samples.get(&id)?;
         let cluster_epoch = clock.epoch?.wrapping_sub(*mono_offset);
-        let is_wrong = |known: i64| known.abs_diff(cluster_epoch) > CORRECTION_US;
+        let is_wrong = |known: i64| *is_confirmed && known.abs_diff(cluster_epoch) > CORRECTION_US;
         let correction = ClockCorrection { local_epoch: reading.local_epoch, cluster_epoch };
         reading.cluster_epoch.is_none_or(is_wrong).then_some(correction)
     }

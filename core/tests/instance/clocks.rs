@@ -1,6 +1,8 @@
 //! Tests of instances whose wall clocks are wrong.
 
-use basalt_core::internals::cluster_clock::{ClockReading, ClockSamples, ClusterClock};
+use basalt_core::internals::cluster_clock::{
+    ClockCorrection, ClockReading, ClockSamples, ClusterClock,
+};
 use basalt_runtime::Inspect;
 
 use super::controls::ask;
@@ -80,6 +82,29 @@ fn instance_that_starts_with_a_wrong_clock_uses_the_clusters_time() {
             world.run(Duration::from_secs(1));
             world.connect(wrong, A);
             assert_commits_have_correct_time(&mut world, wrong);
+        }
+    }
+}
+
+#[test]
+fn first_reports_that_were_delayed_change_no_clock() {
+    let epoch = EPOCH_US.cast_signed();
+    let reading = |ms: i64| ClockReading {
+        mono_us: ms * 1_000,
+        local_epoch: epoch,
+        cluster_epoch: Some(epoch),
+    };
+    for delayed in [2..=2, 2..=3] {
+        let (mut samples, mut clock) = (ClockSamples::default(), ClusterClock::default());
+        let now = Now { mono: Mono(9_000 * MS), wall: Wall(EPOCH_US + 9_000_000) };
+        clock.advance(now);
+        clock.correct(ClockCorrection { local_epoch: epoch, cluster_epoch: epoch });
+        for (sent_ms, id) in [(0, 1), (0, 2), (0, 3), (250, 1), (250, 2), (250, 3)] {
+            let sent_ms = if delayed.contains(&id) { sent_ms } else { 9_000 };
+            samples.record(InstanceId(id), reading(sent_ms), now.mono);
+            samples.agree(&mut clock, 2, |_| true);
+            assert_eq!(clock.offset_us(), 0);
+            assert_eq!(samples.correction(InstanceId(id), &clock), None);
         }
     }
 }
