@@ -79,10 +79,14 @@ pub struct Execution {
 pub fn read_copy(
     from_ns: u64,
     until_ns: u64,
-    mut query: impl FnMut(&str) -> Result<Reply, String>,
+    query: impl FnOnce(&str) -> Result<Reply, String>,
 ) -> Result<Execution, String> {
-    let steps = CONTENTS.iter().map(|(_, sql)| Ok((Statement::of(sql), Ok(query(sql)?))));
-    let steps = steps.collect::<Result<_, String>>()?;
+    // One message is one transaction. A live copy could commit between separate ones.
+    let queries = CONTENTS.map(|(_, sql)| sql);
+    let results = query(&queries.join("; "))?.results;
+    let replies = results.into_iter().map(|one| Reply { results: vec![one], ..Reply::default() });
+    let steps = queries.iter().zip(replies).map(|(sql, reply)| (Statement::of(sql), Ok(reply)));
+    let steps = steps.collect();
     Ok(Execution {
         client: COPY_CLIENT,
         is_tenant: false,
