@@ -88,6 +88,9 @@ const READS_PER_AUDITOR: usize = 3;
 const CORE_AUDIT_NS: u64 = 600_000_000_000;
 /// Replaces [`RESPONSE_NS_MAX`] for generated SQL, which can need thousands of small time slices.
 const SLICED_RESPONSE_NS_MAX: u64 = 10 * RESPONSE_NS_MAX;
+/// The sequential messages that a generated statement may need in addition. A trigger can make four
+/// round trips for each row of a large table.
+const PROGRAM_HOPS_MAX: u64 = 10_000;
 const AUDIT_NS: u64 = 30_000_000_000;
 /// The minimum duration of the quiesce phase, which then continues until all resources are
 /// released.
@@ -308,7 +311,10 @@ impl World<'_> {
         let is_late = |id: u16, wait: Wait| {
             // Simulated time passes after each time slice.
             let is_sliced = wait.op.is_none() && self.plan.has(Feature::SmallSlices);
-            let bound_ns = if is_sliced { SLICED_RESPONSE_NS_MAX } else { RESPONSE_NS_MAX };
+            let mut bound_ns = if is_sliced { SLICED_RESPONSE_NS_MAX } else { RESPONSE_NS_MAX };
+            if wait.op.is_none() && self.plan.has(Feature::Programs) {
+                bound_ns = bound_ns.max(PROGRAM_HOPS_MAX * self.plan.topology.latency_ns_max());
+            }
             let waited_ns = self.now_ns.saturating_sub(wait.since_ns.max(healthy_ns));
             (wait.op.is_some() || self.live_connection_of(id).is_some())
                 && waited_ns > bound_ns
