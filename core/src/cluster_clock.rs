@@ -71,6 +71,10 @@ pub struct ClusterClock {
     local: Now,
     /// The epoch of the cluster's time, or `None` until it is known.
     epoch: Option<i64>,
+    /// When the cluster's time last jumped ahead.
+    jumped_at: Option<Mono>,
+    /// Whether the cluster's time has been set back since then.
+    is_set_back: bool,
 }
 
 impl ClusterClock {
@@ -101,6 +105,23 @@ impl ClusterClock {
         self.epoch.map_or(0, |epoch| epoch_of(self.local).wrapping_sub(epoch))
     }
 
+    /// Returns the microseconds since the last jump ahead, if that was a mistake which has been
+    /// corrected. Returns 0 otherwise, or if the jump preceded the start of this process.
+    pub fn since_wrong_jump_us(&self) -> u64 {
+        let at = self.jumped_at.filter(|_| self.is_set_back);
+        at.map_or(0, |at| self.local.mono.since(at).as_micros() as u64)
+    }
+
+    fn set_epoch(&mut self, epoch: i64) {
+        match self.epoch.replace(epoch).filter(|old| old.abs_diff(epoch) > CLOCK_TOLERANCE_US) {
+            Some(old) if old < epoch => {
+                (self.jumped_at, self.is_set_back) = (Some(self.local.mono), false);
+            }
+            Some(_) => self.is_set_back = true,
+            None => {}
+        }
+    }
+
     pub fn reading(&self) -> ClockReading {
         let (mono_us, local_epoch) = (micros(self.local.mono), epoch_of(self.local));
         ClockReading { mono_us, local_epoch, cluster_epoch: self.epoch }
@@ -110,7 +131,7 @@ impl ClusterClock {
     /// monotonic clock had another origin.
     pub fn correct(&mut self, correction: ClockCorrection) {
         if correction.local_epoch.abs_diff(epoch_of(self.local)) <= JUMP_US {
-            self.epoch = Some(correction.cluster_epoch);
+            self.set_epoch(correction.cluster_epoch);
         }
     }
 }
@@ -181,7 +202,7 @@ impl ClockSamples {
             samples.filter_map(|sample| Some(sample.to_leader(sample.reading.cluster_epoch?)));
         let previous = clock.epoch.or_else(|| known.next()).unwrap_or(earlier);
         let is_later_closer = later.abs_diff(previous) < earlier.abs_diff(previous);
-        clock.epoch = Some(if is_later_closer { later } else { earlier });
+        clock.set_epoch(if is_later_closer { later } else { earlier });
     }
 
     /// Returns the correction that the instance `id` needs in order to agree with the leader's

@@ -227,7 +227,8 @@ fn due_clock_error(env: &Env, replicas: &Replicas, ring: &RingState) -> Option<S
         && replicas.is_shard_leader(env);
     // Until the time has caught up, each commit advances the stamp by a fraction of a microsecond.
     let until = Timestamp::from_micros(stamp.micros() + CLOCK_TOLERANCE_US);
-    is_due.then_some(SlotEntry::RecordClockError { since: Timestamp::from_micros(now), until })
+    let since = Timestamp::from_micros(now.saturating_sub(env.clock.since_wrong_jump_us()));
+    is_due.then_some(SlotEntry::RecordClockError { since, until })
 }
 
 /// Returns the leases that the ring must be told about when they end.

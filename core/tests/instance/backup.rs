@@ -830,9 +830,11 @@ fn restore_refuses_the_times_that_the_only_clock_has_spoiled() {
     assert!(
         source.world.state(0, recorded).unwrap().micros() <= EPOCH_US + source.world.now / 1_000
     );
-    for (until, rows) in [(None, "1"), (Some(source.history[0].0), "0")] {
+    let after = source.history[1].0;
+    let during = basalt_base::Timestamp::from_micros(after.micros() - 1_100_000);
+    for (spoiled, until, rows) in [(after, None, "1"), (during, Some(source.history[0].0), "0")] {
         let mut target = Cluster::empty(1, 60);
-        let error = target.restore(&mut store, Some(source.history[1].0)).unwrap_err();
+        let error = target.restore(&mut store, Some(spoiled)).unwrap_err();
         assert!(error.message.contains("clock had been wrong"), "{error}");
         target.restore(&mut store, until).unwrap();
         assert_eq!(target.sql("select count(*) from t"), rows);
