@@ -16,8 +16,9 @@ const TEXT: SqlType = SqlType::Text;
 const STEPS_PER_FIELD: u64 = 24;
 
 #[rustfmt::skip]
-static FUNCTIONS: [(&str, Columns); 5] = [
+static FUNCTIONS: [(&str, Columns); 6] = [
     ("each", &[("key", TEXT), ("value", TEXT)]),
+    ("pgp_armor_headers", &[("key", TEXT), ("value", TEXT)]),
     ("ts_debug", &[
         ("alias", TEXT), ("description", TEXT), ("token", TEXT), ("dictionaries", SqlType::RegdictionaryArray),
         ("dictionary", SqlType::Regdictionary), ("lexemes", SqlType::TextArray),

@@ -44,6 +44,7 @@ const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("ts_parse", &[]),
     ("ts_token_type", &[]),
     ("each", &[]),
+    ("pgp_armor_headers", &[]),
     ("skeys", &[]),
     ("svals", &[]),
     ("json_object_keys", &[]),

@@ -7,7 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::ciphers::failure;
-use crate::functions::{bytes, check_length, elements, invalid_parameter, text};
+use crate::context::EvalContext;
+use crate::functions::{bytes, check_length, elements, invalid_parameter, record_sets, text};
 
 /// The number of bytes that one line encodes.
 const LINE_BYTES: usize = 57;
@@ -63,6 +64,18 @@ pub(super) fn armor(args: &[Datum]) -> SqlResult<Datum> {
     }
     armored += &format!("={}\n-----END PGP MESSAGE-----\n", checksum(data));
     check_length(armored.len()).map(|()| Datum::text(armored))
+}
+
+/// Implements `pgp_armor_headers`.
+pub(super) fn headers(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let corrupt = || failure("Corrupt ascii-armor");
+    let mut lines = text(args, 0)?.lines().charging(20);
+    lines.find(|line| line.starts_with("-----BEGIN")).ok_or_else(corrupt)?;
+    let rows = lines.take_while(|line| !line.is_empty()).map(|line| {
+        let (key, value) = line.split_once(": ").ok_or_else(corrupt)?;
+        Ok(vec![Datum::text(key), Datum::text(value)])
+    });
+    record_sets::collect("pgp_armor_headers", rows, context)
 }
 
 /// Implements `dearmor`.

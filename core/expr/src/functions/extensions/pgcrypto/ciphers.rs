@@ -6,6 +6,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{Charging, retain};
 use basalt_types::Datum;
 use blowfish::Blowfish;
+use cast5::Cast5;
+use des::{Des, TdesEde3};
 
 use crate::functions::{bytes, check_length, invalid_parameter, text};
 
@@ -59,6 +61,19 @@ pub(super) fn blowfish(key: &[u8]) -> Box<dyn Cipher> {
     }
 }
 
+/// Returns `key`, padded with zeros or truncated to `length` bytes.
+fn resized(key: &[u8], length: usize) -> Vec<u8> {
+    key.iter().copied().chain(std::iter::repeat(0)).take(length).collect()
+}
+
+pub(super) fn triple_des(key: &[u8]) -> Box<dyn Cipher> {
+    keyed::<TdesEde3>(&resized(key, 24))
+}
+
+pub(super) fn cast5(key: &[u8]) -> Box<dyn Cipher> {
+    keyed::<Cast5>(&resized(key, key.len().clamp(5, 16)))
+}
+
 /// Returns the error of `pgcrypto` that has this `message`.
 pub(super) fn failure(message: &str) -> SqlError {
     SqlError::new(SqlState::ExternalRoutineInvocationException, message)
@@ -91,7 +106,10 @@ impl Call {
         let cipher = match (algorithm, mode) {
             ("aes" | "rijndael", "cbc" | "ecb") => aes(key),
             ("bf" | "blowfish", "cbc" | "ecb") => blowfish(key),
-            ("des" | "des3" | "3des" | "cast5", _) | (_, "cfb") => {
+            ("des", "cbc" | "ecb") => keyed::<Des>(&resized(key, 8)),
+            ("des3" | "3des", "cbc" | "ecb") => triple_des(key),
+            ("cast5", "cbc" | "ecb") => cast5(key),
+            (_, "cfb") => {
                 return Err(SqlError::unsupported(format_args!("cipher \"{name}\"")));
             }
             _ => return Err(unknown("No such cipher algorithm")),

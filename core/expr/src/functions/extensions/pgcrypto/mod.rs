@@ -1,14 +1,16 @@
-//! The functions of `pgcrypto`, except those that use public keys.
+//! The functions of `pgcrypto`.
 
 mod armor;
 mod ciphers;
 mod hashes;
 mod md5_crypt;
 mod pgp;
+mod public_keys;
 
 use basalt_types::SqlType;
 
 pub(super) use self::hashes::hash;
+use self::pgp::Secret::{Key, Password};
 use super::module::Module;
 use crate::function::{Function, row};
 
@@ -16,18 +18,7 @@ const TEXT: SqlType = SqlType::Text;
 const TEXTS: SqlType = SqlType::TextArray;
 const BYTEA: SqlType = SqlType::Bytea;
 
-pub(super) static MODULE: Module = Module {
-    functions: ROWS,
-    unsupported: &[
-        "pgp_armor_headers",
-        "pgp_key_id",
-        "pgp_pub_decrypt",
-        "pgp_pub_decrypt_bytea",
-        "pgp_pub_encrypt",
-        "pgp_pub_encrypt_bytea",
-    ],
-    ..Module::EMPTY
-};
+pub(super) static MODULE: Module = Module { functions: ROWS, ..Module::EMPTY };
 
 #[rustfmt::skip]
 static ROWS: &[Function] = &[
@@ -47,11 +38,23 @@ static ROWS: &[Function] = &[
     row(11_315, "pgp_sym_encrypt", &[TEXT, TEXT, TEXT], BYTEA, pgp::encrypt).volatile().since(4),
     row(11_316, "pgp_sym_encrypt_bytea", &[BYTEA, TEXT], BYTEA, pgp::encrypt).volatile().since(4),
     row(11_317, "pgp_sym_encrypt_bytea", &[BYTEA, TEXT, TEXT], BYTEA, pgp::encrypt).volatile().since(4),
-    row(11_318, "pgp_sym_decrypt", &[BYTEA, TEXT], TEXT, pgp::decrypt_text).since(4),
-    row(11_319, "pgp_sym_decrypt", &[BYTEA, TEXT, TEXT], TEXT, pgp::decrypt_text).since(4),
-    row(11_320, "pgp_sym_decrypt_bytea", &[BYTEA, TEXT], BYTEA, pgp::decrypt_bytes).since(4),
-    row(11_321, "pgp_sym_decrypt_bytea", &[BYTEA, TEXT, TEXT], BYTEA, pgp::decrypt_bytes).since(4),
+    row(11_318, "pgp_sym_decrypt", &[BYTEA, TEXT], TEXT, |a, c| pgp::decrypt_text(a, Password, c)).since(4),
+    row(11_319, "pgp_sym_decrypt", &[BYTEA, TEXT, TEXT], TEXT, |a, c| pgp::decrypt_text(a, Password, c)).since(4),
+    row(11_320, "pgp_sym_decrypt_bytea", &[BYTEA, TEXT], BYTEA, |a, c| pgp::decrypt_bytes(a, Password, c)).since(4),
+    row(11_321, "pgp_sym_decrypt_bytea", &[BYTEA, TEXT, TEXT], BYTEA, |a, c| pgp::decrypt_bytes(a, Password, c)).since(4),
     row(11_322, "armor", &[BYTEA], TEXT, |a, _| armor::armor(a)).since(4),
     row(11_323, "armor", &[BYTEA, TEXTS, TEXTS], TEXT, |a, _| armor::armor(a)).since(4),
     row(11_324, "dearmor", &[TEXT], BYTEA, |a, _| armor::dearmor(a)).since(4),
+    row(11_325, "pgp_pub_encrypt", &[TEXT, BYTEA], BYTEA, pgp::encrypt_for_key).volatile().since(4),
+    row(11_326, "pgp_pub_encrypt", &[TEXT, BYTEA, TEXT], BYTEA, pgp::encrypt_for_key).volatile().since(4),
+    row(11_327, "pgp_pub_encrypt_bytea", &[BYTEA, BYTEA], BYTEA, pgp::encrypt_for_key).volatile().since(4),
+    row(11_328, "pgp_pub_encrypt_bytea", &[BYTEA, BYTEA, TEXT], BYTEA, pgp::encrypt_for_key).volatile().since(4),
+    row(11_329, "pgp_pub_decrypt", &[BYTEA, BYTEA], TEXT, |a, c| pgp::decrypt_text(a, Key, c)).since(4),
+    row(11_330, "pgp_pub_decrypt", &[BYTEA, BYTEA, TEXT], TEXT, |a, c| pgp::decrypt_text(a, Key, c)).since(4),
+    row(11_331, "pgp_pub_decrypt", &[BYTEA, BYTEA, TEXT, TEXT], TEXT, |a, c| pgp::decrypt_text(a, Key, c)).since(4),
+    row(11_332, "pgp_pub_decrypt_bytea", &[BYTEA, BYTEA], BYTEA, |a, c| pgp::decrypt_bytes(a, Key, c)).since(4),
+    row(11_333, "pgp_pub_decrypt_bytea", &[BYTEA, BYTEA, TEXT], BYTEA, |a, c| pgp::decrypt_bytes(a, Key, c)).since(4),
+    row(11_334, "pgp_pub_decrypt_bytea", &[BYTEA, BYTEA, TEXT, TEXT], BYTEA, |a, c| pgp::decrypt_bytes(a, Key, c)).since(4),
+    row(11_335, "pgp_key_id", &[BYTEA], TEXT, |a, _| public_keys::key_id(a)).since(4),
+    row(11_336, "pgp_armor_headers", &[TEXT], SqlType::RecordArray, armor::headers).since(4),
 ];

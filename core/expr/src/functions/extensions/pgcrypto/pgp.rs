@@ -1,7 +1,9 @@
-//! OpenPGP messages that are encrypted with a password (RFC 4880).
+//! OpenPGP messages that are encrypted with a password or a [public key](super::public_keys)
+//! (RFC 4880).
 //!
 //! ```text
 //!   key packet      cipher, derivation of a key from the password, [encrypted session key]
+//!                   or the session key, encrypted for a recipient
 //!   data packet     encrypted: random prefix, [compressed] literal packet, SHA-1 of all these
 //! ```
 //!
@@ -17,32 +19,34 @@ use miniz_oxide::inflate::stream::InflateState;
 use miniz_oxide::{DataFormat, MZFlush, MZStatus, StreamResult};
 use sha2::Digest;
 
-use super::ciphers::{BLOCK_STEPS, Cipher, aes, blowfish, failure, mask};
+use super::ciphers::{BLOCK_STEPS, Cipher, aes, blowfish, cast5, failure, mask, triple_des};
 use super::hashes::{data, hash};
+use super::public_keys::{Subkey, wrong_key};
 use crate::context::EvalContext;
 use crate::functions::session::random_bytes;
 use crate::functions::{bytes, check_length, text};
 use crate::step_budget::StepBudget;
 
-const KEY_PACKET: u8 = 3;
+pub(super) const RECIPIENT_PACKET: u8 = 1;
+pub(super) const KEY_PACKET: u8 = 3;
 const COMPRESSED_PACKET: u8 = 8;
-const UNPROTECTED_PACKET: u8 = 9;
+pub(super) const UNPROTECTED_PACKET: u8 = 9;
 const MARKER_PACKET: u8 = 10;
 const LITERAL_PACKET: u8 = 11;
-const DATA_PACKET: u8 = 18;
+pub(super) const DATA_PACKET: u8 = 18;
 /// The header of the packet with the SHA-1 hash that ends the encrypted data.
 const CHECK_HEADER: [u8; 2] = [0xd3, 20];
 
-const CIPHERS: [(&str, u8); 5] =
-    [("bf", 4), ("aes", 7), ("aes128", 7), ("aes192", 8), ("aes256", 9)];
+const CIPHERS: [(&str, u8); 7] =
+    [("3des", 2), ("cast5", 3), ("bf", 4), ("aes", 7), ("aes128", 7), ("aes192", 8), ("aes256", 9)];
 const DIGESTS: [(&str, u8); 5] =
     [("md5", 1), ("sha1", 2), ("sha256", 8), ("sha384", 9), ("sha512", 10)];
 
-fn corrupt() -> SqlError {
+pub(super) fn corrupt() -> SqlError {
     failure("Wrong key or corrupt data")
 }
 
-/// The third argument of the functions, such as `cipher-algo=aes256, compress-algo=1`.
+/// The last argument of the functions, such as `cipher-algo=aes256, compress-algo=1`.
 struct Options {
     cipher: u8,
     /// The cipher of a separate session key, if it differs.
@@ -57,7 +61,8 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &[Datum]) -> SqlResult<Options> {
+    /// Parses the argument at index `at`, which may be absent.
+    fn parse(args: &[Datum], at: usize) -> SqlResult<Options> {
         let mut options = Options {
             cipher: 7,
             key_cipher: None,
@@ -68,7 +73,7 @@ impl Options {
             is_unicode: false,
             derivation: Derivation { mode: 3, digest: 2, salt: [0; 8], count: 0x70 },
         };
-        let list = if args.len() > 2 { text(args, 2)? } else { "" };
+        let list = if args.len() > at { text(args, at)? } else { "" };
         for option in list.split(',').charging(50).filter(|option| !option.trim().is_empty()) {
             let option = option.to_ascii_lowercase();
             let (name, value) = option.split_once('=').unwrap_or_default();
@@ -108,7 +113,7 @@ impl Options {
 
 /// A string-to-key specifier.
 #[derive(Clone, Copy)]
-struct Derivation {
+pub(super) struct Derivation {
     /// 0 for a plain hash, 1 for a salted one, and 3 for an iterated one.
     mode: u8,
     digest: u8,
@@ -128,7 +133,7 @@ impl Derivation {
         out.extend((self.mode == 3).then_some(self.count));
     }
 
-    fn read(rest: &mut &[u8]) -> SqlResult<Derivation> {
+    pub(super) fn read(rest: &mut &[u8]) -> SqlResult<Derivation> {
         let [mode @ (0 | 1 | 3), digest] = take_array::<2>(rest)? else { return Err(corrupt()) };
         let salt = if mode > 0 { take_array::<8>(rest)? } else { [0; 8] };
         let [count] = if mode == 3 { take_array::<1>(rest)? } else { [0] };
@@ -136,7 +141,12 @@ impl Derivation {
     }
 
     /// Returns the key for the `cipher` with this number.
-    fn key(self, password: &[u8], cipher: u8, budget: &StepBudget) -> SqlResult<Vec<u8>> {
+    pub(super) fn key(
+        self,
+        password: &[u8],
+        cipher: u8,
+        budget: &StepBudget,
+    ) -> SqlResult<Vec<u8>> {
         if password.is_empty() {
             return Err(failure("Illegal argument to function"));
         }
@@ -185,28 +195,42 @@ fn hash_repeatedly<D: Digest>(
     Ok(hasher.finalize().to_vec())
 }
 
-fn key_bytes(cipher: u8) -> SqlResult<usize> {
+pub(super) fn key_bytes(cipher: u8) -> SqlResult<usize> {
     match cipher {
-        4 | 7 => Ok(16),
-        8 => Ok(24),
+        3 | 4 | 7 => Ok(16),
+        2 | 8 => Ok(24),
         9 => Ok(32),
         other => Err(SqlError::unsupported(format_args!("OpenPGP cipher algorithm {other}"))),
     }
 }
 
-fn cipher_with(cipher: u8, key: &[u8]) -> Box<dyn Cipher> {
-    if cipher == 4 { blowfish(key) } else { aes(key) }
+pub(super) fn cipher_with(cipher: u8, key: &[u8]) -> Box<dyn Cipher> {
+    match cipher {
+        2 => triple_des(key),
+        3 => cast5(key),
+        4 => blowfish(key),
+        _ => aes(key),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Direction {
+pub(super) enum Direction {
     Encrypt,
     Decrypt,
 }
 
 /// Transforms `data` in cipher feedback mode, with an initialization vector of zeros.
 fn feedback(cipher: &dyn Cipher, data: &mut [u8], direction: Direction) {
-    let mut register = vec![0; cipher.block_bytes()];
+    feedback_from(vec![0; cipher.block_bytes()], cipher, data, direction);
+}
+
+/// Like [`feedback`], with the initialization vector `register`, which must be one block.
+pub(super) fn feedback_from(
+    mut register: Vec<u8>,
+    cipher: &dyn Cipher,
+    data: &mut [u8],
+    direction: Direction,
+) {
     for block in data.chunks_mut(cipher.block_bytes()).charging(BLOCK_STEPS) {
         cipher.encipher(&mut register);
         mask(block, &register);
@@ -218,20 +242,20 @@ fn feedback(cipher: &dyn Cipher, data: &mut [u8], direction: Direction) {
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8], length: usize) -> SqlResult<&'a [u8]> {
+pub(super) fn take<'a>(rest: &mut &'a [u8], length: usize) -> SqlResult<&'a [u8]> {
     rest.split_off(..length).ok_or_else(corrupt)
 }
 
-fn take_array<const N: usize>(rest: &mut &[u8]) -> SqlResult<[u8; N]> {
+pub(super) fn take_array<const N: usize>(rest: &mut &[u8]) -> SqlResult<[u8; N]> {
     take(rest, N)?.try_into().map_err(|_| corrupt())
 }
 
-fn take_number(rest: &mut &[u8], bytes: usize) -> SqlResult<usize> {
+pub(super) fn take_number(rest: &mut &[u8], bytes: usize) -> SqlResult<usize> {
     Ok(take(rest, bytes)?.iter().fold(0, |number: usize, byte| (number << 8) | usize::from(*byte)))
 }
 
 /// Removes the first packet from `rest`, and returns its tag and body.
-fn read_packet(rest: &mut &[u8]) -> SqlResult<(u8, Vec<u8>)> {
+pub(super) fn read_packet(rest: &mut &[u8]) -> SqlResult<(u8, Vec<u8>)> {
     let [header @ 0x80..=0xff] = take_array::<1>(rest)? else { return Err(corrupt()) };
     charge(50);
     if header & 0x40 == 0 {
@@ -323,7 +347,7 @@ fn contents(args: &[Datum], options: &Options) -> SqlResult<Vec<u8>> {
 
 /// Implements `pgp_sym_encrypt` and `pgp_sym_encrypt_bytea`.
 pub(super) fn encrypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let mut options = Options::parse(args)?;
+    let mut options = Options::parse(args, 2)?;
     random_bytes(&mut options.derivation.salt, context)?;
     let key_cipher =
         options.key_cipher.filter(|_| options.has_session_key).unwrap_or(options.cipher);
@@ -338,17 +362,37 @@ pub(super) fn encrypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum>
         feedback(&*wrapper, &mut session, Direction::Encrypt);
         key_body.extend(session);
     }
-    let cipher = cipher_with(options.cipher, &key);
+    seal(args, &options, &key, packet(KEY_PACKET, &key_body), context)
+}
+
+/// Implements `pgp_pub_encrypt` and `pgp_pub_encrypt_bytea`.
+pub(super) fn encrypt_for_key(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let options = Options::parse(args, 2)?;
+    let mut key = vec![0; key_bytes(options.cipher)?];
+    random_bytes(&mut key, context)?;
+    let body = Subkey::find(bytes(args, 1)?)?.wrap(options.cipher, &key, context)?;
+    seal(args, &options, &key, packet(RECIPIENT_PACKET, &body), context)
+}
+
+/// Returns the message that consists of `key_packet` and the first argument, encrypted with `key`.
+fn seal(
+    args: &[Datum],
+    options: &Options,
+    key: &[u8],
+    key_packet: Vec<u8>,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let cipher = cipher_with(options.cipher, key);
     let mut sealed = vec![0; cipher.block_bytes()];
     random_bytes(&mut sealed, context)?;
     sealed.extend_from_within(cipher.block_bytes() - 2..);
-    sealed.extend(contents(args, &options)?);
+    sealed.extend(contents(args, options)?);
     sealed.extend(CHECK_HEADER);
     let check = hash("sha1", &sealed)?;
     sealed.extend(check);
     feedback(&*cipher, &mut sealed, Direction::Encrypt);
     sealed.insert(0, 1);
-    let message = [packet(KEY_PACKET, &key_body), packet(DATA_PACKET, &sealed)].concat();
+    let message = [key_packet, packet(DATA_PACKET, &sealed)].concat();
     check_length(message.len()).map(|()| Datum::Bytea(message.into()))
 }
 
@@ -387,16 +431,42 @@ fn unseal(cipher: &dyn Cipher, mut body: Vec<u8>) -> SqlResult<Vec<u8>> {
     packets.map(<[u8]>::to_vec).ok_or_else(corrupt)
 }
 
+/// The kind of secret that is the second argument of a function that decrypts.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Secret {
+    Password,
+    /// A secret key, whose password may be the third argument.
+    Key,
+}
+
+impl Secret {
+    fn options(self, args: &[Datum]) -> SqlResult<Options> {
+        Options::parse(args, if self == Secret::Key { 3 } else { 2 })
+    }
+}
+
 /// Returns the kind and the data of the literal packet in the message that is the first argument.
-fn decrypt(args: &[Datum], context: &EvalContext) -> SqlResult<(u8, Vec<u8>)> {
+fn decrypt(args: &[Datum], secret: Secret, context: &EvalContext) -> SqlResult<(u8, Vec<u8>)> {
     let (mut rest, mut cipher) = (bytes(args, 0)?, None::<Box<dyn Cipher>>);
+    let mut key = None;
+    if secret == Secret::Key {
+        let subkey = Subkey::find(bytes(args, 1)?)?;
+        let password = (args.len() > 2).then(|| data(args, 2)).transpose()?;
+        key = Some((subkey.unlock(password, context.budget)?, subkey));
+    }
     let packets = loop {
         let (tag, body) = read_packet(&mut rest)?;
         match tag {
-            KEY_PACKET if cipher.is_none() => {
+            KEY_PACKET if cipher.is_none() && key.is_none() => {
                 cipher = Some(session_cipher(&body, data(args, 1)?, context.budget)?);
             }
+            RECIPIENT_PACKET => {
+                if let (None, Some((exponent, subkey))) = (&cipher, &key) {
+                    cipher = subkey.unwrap(exponent, &body, context.budget)?;
+                }
+            }
             KEY_PACKET | MARKER_PACKET => {}
+            DATA_PACKET if cipher.is_none() && key.is_some() => return Err(wrong_key()),
             DATA_PACKET => break unseal(cipher.as_deref().ok_or_else(corrupt)?, body)?,
             UNPROTECTED_PACKET => {
                 return Err(SqlError::unsupported("an OpenPGP message without an integrity check"));
@@ -419,16 +489,24 @@ fn decrypt(args: &[Datum], context: &EvalContext) -> SqlResult<(u8, Vec<u8>)> {
     if tag == LITERAL_PACKET { Ok((kind, literal.to_vec())) } else { Err(corrupt()) }
 }
 
-/// Implements `pgp_sym_decrypt_bytea`.
-pub(super) fn decrypt_bytes(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    Options::parse(args)?;
-    decrypt(args, context).map(|(_, plaintext)| Datum::Bytea(plaintext.into()))
+/// Implements `pgp_sym_decrypt_bytea` and `pgp_pub_decrypt_bytea`.
+pub(super) fn decrypt_bytes(
+    args: &[Datum],
+    secret: Secret,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    secret.options(args)?;
+    decrypt(args, secret, context).map(|(_, plaintext)| Datum::Bytea(plaintext.into()))
 }
 
-/// Implements `pgp_sym_decrypt`.
-pub(super) fn decrypt_text(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let options = Options::parse(args)?;
-    let (b't' | b'u', plaintext) = decrypt(args, context)? else {
+/// Implements `pgp_sym_decrypt` and `pgp_pub_decrypt`.
+pub(super) fn decrypt_text(
+    args: &[Datum],
+    secret: Secret,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let options = secret.options(args)?;
+    let (b't' | b'u', plaintext) = decrypt(args, secret, context)? else {
         return Err(failure("Not text data"));
     };
     let text = binary_format::decode_text(&plaintext)?;
