@@ -37,7 +37,7 @@ pub async fn handle_request(
     let leader = Leader { instance, interrupt };
     let response = match request {
         FeedRequest::Start { ring_index } => leader.start(ring_index).await,
-        FeedRequest::Clock => Ok(ResponseKind::Stamp(instance.borrow().current_stamp())),
+        FeedRequest::Clock => Ok(ResponseKind::Stamp(reveal_stamp(instance))),
         FeedRequest::Advance { to } => leader.advance(to).await,
         FeedRequest::Wait { after } => {
             let waited = leader.wait_until(Some(WAIT_MAX), |shard| shard.feed.newest() > after);
@@ -286,6 +286,17 @@ fn serving_shard<'a>(env: &Env, replicas: &'a mut Replicas) -> SqlResult<&'a mut
 pub fn change_feed(env: &Env, replicas: &mut Replicas, change: FeedChange) -> SqlResult<LogIndex> {
     let now = env.now;
     serving_shard(env, replicas)?.change_feed(now, change).map_err(|_| transaction_lost())
+}
+
+/// Returns the current stamp, and keeps later ones from being lower if the clock is set back. A
+/// consumer that waits for the stamp would otherwise wait until the clock has caught up.
+fn reveal_stamp(instance: &InstanceHandle) -> Timestamp {
+    let state = &mut *instance.borrow_mut();
+    let stamp = state.current_stamp();
+    if let Some(shard) = &mut state.replicas.shard {
+        shard.clock.observe(stamp);
+    }
+    stamp
 }
 
 fn advance_stamp(env: &Env, replicas: &mut Replicas, stamp: Timestamp) -> SqlResult<()> {

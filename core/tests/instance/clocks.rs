@@ -86,6 +86,19 @@ fn instance_that_starts_with_a_wrong_clock_uses_the_clusters_time() {
     }
 }
 
+/// A backup runs until it has passed the position at which it began.
+#[test]
+fn position_of_the_change_feed_does_not_follow_a_clock_back() {
+    let mut world = replica_sets(1);
+    world.nodes[0].clock_offset_us = DAY_US;
+    world.run(Duration::from_secs(2));
+    world.expect(0, A, &[("select set_config('a.b', pg_current_wal_lsn()::text, false)", "/")]);
+    world.nodes[0].clock_offset_us = 0;
+    world.run(Duration::from_secs(2));
+    let has_kept = "select (pg_current_wal_lsn() >= current_setting('a.b')::pg_lsn)::text";
+    world.expect(0, A, &[(has_kept, "true")]);
+}
+
 #[test]
 fn first_reports_that_were_delayed_change_no_clock() {
     let epoch = EPOCH_US.cast_signed();
