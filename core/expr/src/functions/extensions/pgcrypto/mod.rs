@@ -4,6 +4,7 @@ mod armor;
 mod ciphers;
 mod hashes;
 mod md5_crypt;
+mod packets;
 mod pgp;
 mod public_keys;
 

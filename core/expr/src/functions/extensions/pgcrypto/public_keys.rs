@@ -10,7 +10,7 @@ use bigdecimal::num_bigint::BigUint;
 
 use super::ciphers::{Cipher, failure};
 use super::hashes::hash;
-use super::pgp::{
+use super::packets::{
     DATA_PACKET, Derivation, Direction, KEY_PACKET, RECIPIENT_PACKET, UNPROTECTED_PACKET,
     cipher_with, corrupt, feedback_from, key_bytes, read_packet, take, take_array, take_number,
 };
