@@ -62,7 +62,7 @@ def mutate(before, line, after):
     if text.startswith(("&&", "||")):
         # The operand must end on this line, and `||` must not start a closure.
         is_complete = text.endswith(";") or after.startswith((text[:2], "{"))
-        if not is_complete or "{" in text or before.endswith(("=", "(", ",")):
+        if not is_complete or "{" in text or "=>" in text or before.endswith(("=", "(", ",")):
             return None
     elif not before.endswith((";", "{", "}")) and not before.startswith("//"):
         return None

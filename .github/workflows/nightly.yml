@@ -24,26 +24,6 @@ jobs:
           name: sim-failures
           path: target/sim-failures
 
-  postgres:
-    runs-on: ubuntu-latest
-    timeout-minutes: 120
-    services:
-      postgres:
-        image: postgres:15
-        env:
-          POSTGRES_DB: basalt_sim
-          POSTGRES_HOST_AUTH_METHOD: trust
-        ports:
-          - 127.0.0.1:5432:5432
-    steps:
-      - uses: actions/checkout@v4
-      - run: cargo build --locked --release -p basalt-sim
-      - run: |
-          for seed in $(seq "${GITHUB_RUN_NUMBER}000" "${GITHUB_RUN_NUMBER}999"); do
-            echo "seed $seed"
-            target/release/basalt-sim postgres 127.0.0.1:5432 --seed "$seed" --with shared
-          done
-
   go:
     runs-on: ubuntu-latest
     timeout-minutes: 60

@@ -21,6 +21,7 @@ use crate::plan::Plan;
 use crate::run::{Verdict, run_recorded};
 use crate::shrink::{ShrinkLimits, ShrinkResult, shrink};
 use crate::timeline::{self, escape};
+use crate::workload::shared;
 
 /// The number of event log lines that a bundle keeps.
 pub const EVENT_LOG_LINES: usize = 200;
@@ -98,8 +99,11 @@ pub fn sql_script(plan: &Plan, verdict: &Verdict) -> String {
         let _ = writeln!(out, "{}", history.namespace.database_setup()[0]);
         out.push_str(&history.to_script());
     }
-    for statement in plan.shared.iter().flat_map(|shared| &shared.schema) {
-        let _ = writeln!(out, "{};", statement.text);
+    if let Some(workload) = &plan.shared {
+        let namespace = shared::namespace();
+        let setup = workload.setup.iter().map(|statement| namespace.request(&statement.text));
+        let session = namespace.database_setup().into_iter().chain([namespace.session_setup()]);
+        out.extend(session.chain(setup).map(|request| format!("{request}\n")));
     }
     out.extend(verdict.shared.iter().map(ToString::to_string));
     for line in verdict.failure.iter().flat_map(|failure| failure.message.lines()) {

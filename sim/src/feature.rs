@@ -86,7 +86,7 @@ features! {
         Databases "databases" 4 [] "databases that are created, copied and dropped";
     }
     Sessions {
-        Shared "shared" 28 [] "generated transactions and routines on shared tables";
+        Shared "shared" 28 [] "generated transactions on the same generated tables";
         Programs "programs" 10 [] "generated DDL, DML and privileges in private schemas";
         Feed "feed" 10 [] "subscribers of logical replication that crash";
         Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
@@ -140,20 +140,10 @@ features! {
         SpreadHome "spread-home" 50 [Homes Sharded] "a home that spreads over all replica sets";
         Keyless "keyless" 30 [] "a fixed table without a primary key";
         LargeStatements "large-statements" 18 [Mixed] "statements over thousands of rows";
-        Triggers "triggers" 60 [Shared] "row, statement and deferred triggers";
-        Routines "routines" 60 [Shared] "functions, procedures and exception handlers";
-        Partitions "partitions" 45 [Shared] "range, list and hash partitions";
-        Policies "policies" 40 [Shared] "row-level security";
-        Search "search" 35 [Shared] "GIN indexes of every kind";
-        Constraints "constraints" 45 [Shared] "unique, deferred and exclusion constraints";
+        Policies "policies" 40 [Shared] "clients to which row-level security applies";
+        Search "search" 35 [Shared] "indexes for text, JSON, ranges and vectors";
         Maintenance "maintenance" 30 [Shared] "schema changes that must not change any result";
         ReadCommitted "read-committed" 50 [Shared] "a client at READ COMMITTED";
-        StatementSnapshots "statement-snapshots" 70 [ReadCommitted] "user code in its queries";
-        ConflictLocks "conflict-locks" 60 [ReadCommitted] "ON CONFLICT that only locks";
-        OwnWrites "own-writes" 50 [Shared] "statements that must not see their own writes";
-        LazyCalls "lazy-calls" 50 [Routines] "functions that must not be called";
-        Redefinitions "redefinitions" 25 [Shared] "a view that is replaced while it is read";
-        DroppedColumns "dropped-columns" 40 [Shared] "tables that have dropped a column";
     }
     Observers {
         FollowerReads "follower-reads" 45 [Replicated] "reads on followers";

@@ -21,8 +21,6 @@ use basalt_sim::faults::FaultKind;
 use basalt_sim::feature::{Feature, names};
 use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
 use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
-use basalt_sim::oracle::postgres::Postgres;
-use basalt_sim::oracle::serial;
 use basalt_sim::plan::{Plan, Recipe};
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{Verdict, run, run_recorded};
@@ -115,13 +113,6 @@ enum CliCommand {
         transactions: u32,
         #[arg(long, default_value_t = 0)]
         seed: u64,
-    },
-    /// Runs one seed, and replays its transactions on shared tables on a PostgreSQL server.
-    Postgres {
-        /// HOST:PORT of a server that trusts the user postgres in a scratch database basalt_sim.
-        address: String,
-        #[command(flatten)]
-        source: PlanSource,
     },
     /// Prints the plan of a seed as JSON.
     Plan {
@@ -299,7 +290,6 @@ fn main() -> ExitCode {
                 0
             })
         }
-        CliCommand::Postgres { address, source } => compare_with_postgres(&source, &address),
         CliCommand::Replay { dir } => replay(&dir),
         CliCommand::List => {
             list();
@@ -383,27 +373,6 @@ fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
         omitted_sql: options.omit_sql.clone(),
     };
     Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed)? })
-}
-
-/// Runs a plan, and replays its shared transactions on the PostgreSQL server at `address`.
-fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, String> {
-    let plan = chosen_plan(source)?;
-    let shared = plan.shared.as_ref().ok_or("the plan has no shared tables; add --with shared")?;
-    let (mut postgres, verdict) = (Postgres::connect(address)?, run(&plan));
-    let result = match verdict.failure.filter(|failure| failure.check != Check::Replay) {
-        Some(failure) => Err(failure.to_string()),
-        None => serial::check(shared, &verdict.shared, &mut postgres),
-    };
-    match &result {
-        Ok(serial::Conclusion::Serializable) => {
-            print_line!("PostgreSQL agrees on {} transactions", verdict.shared.len())
-        }
-        Ok(serial::Conclusion::Undecided) => {
-            print_line!("undecided: too many serial orders to try")
-        }
-        Err(message) => print_line!("{message}"),
-    }
-    Ok(u8::from(result.is_err()))
 }
 
 fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
@@ -734,7 +703,7 @@ fn describe_size(plan: &Plan) -> String {
     let programs = plan.sql.iter().flat_map(|sql| &sql.programs);
     let statements: usize = programs.map(|program| program.statement_count()).sum();
     let shared = plan.shared.iter().flat_map(|shared| &shared.clients);
-    let shared_statements = shared.flat_map(|client| &client.transactions).flatten().count();
+    let shared_statements = shared.flat_map(|client| &client.transactions).count();
     format!(
         "{} faults, {} operations, {} instances, {:.1} s",
         plan.faults.len(),

@@ -14,12 +14,12 @@ use basalt_core::Times;
 use basalt_core::consensus::group::GroupTiming;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::Rng;
+use basalt_sqlgen::program::concurrent::Workload;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
 use crate::feature::{Feature, Features};
 use crate::workload::program::SqlPlan;
-use crate::workload::shared::SharedPlan;
 use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
@@ -155,7 +155,7 @@ pub struct Plan {
     pub feed: Option<SimulationSpec>,
     /// The generated transactions on shared tables, if the run has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shared: Option<SharedPlan>,
+    pub shared: Option<Workload>,
 }
 
 /// The instances of a cluster, their data centers and the latencies between them.

@@ -5,15 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
-use basalt_sqlgen::program::Namespace;
 
 use crate::check::{
-    Check, ErrorCauses, Failure, SuccessRates, Waiver, Waivers, check_history, conflict_evidence,
-    site_outage,
+    Check, ErrorCauses, Failure, SuccessRates, Waiver, Waivers, check_history, site_outage,
 };
 use crate::feature::Feature;
 use crate::generator::arbitrary_plan;
-use crate::oracle::{self, Reference, serial};
+use crate::oracle::{self, serial};
 use crate::plan::Plan;
 use crate::workload::program::ProgramHistory;
 use crate::workload::shared::{Effect, Execution};
@@ -133,8 +131,7 @@ fn check_shared(
 ) -> Option<Failure> {
     let shared = plan.shared.as_ref()?;
     probe::begin_reference();
-    let search =
-        || serial::check(shared, history, &mut Reference::start(&Namespace::numbered(0), false)?);
+    let search = || serial::check(shared, history);
     let conclusion = catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search);
     probe::begin_run(Vec::new(), None);
     match conclusion {
@@ -147,7 +144,7 @@ fn check_shared(
             return Some(Failure::new(Check::Crash, format!("on a reference instance: {panic}")));
         }
     }
-    conflict_evidence::check(history).err().map(|message| Failure::new(Check::Errors, message))
+    None
 }
 
 /// Calls a closure and returns the panic message as an error if it panics. `repeat` is the command

@@ -1,6 +1,5 @@
 //! Checks the row and the transaction that a serialization failure names, against the logs of the
-//! replica sets and against the clients' history of the shared tables, and the transactions that a
-//! deadlock names against the lock tables.
+//! replica sets, and the transactions that a deadlock names against the lock tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,6 @@ use basalt_core::types::{Datum, RowWrite, SqlType, lsn};
 
 use super::disturbances::Period;
 use crate::node::GroupView;
-use crate::workload::shared::{Effect, Execution};
 
 /// The words of a deadlock that precede its blockers.
 pub const CYCLE: &str = " waits for transaction ";
@@ -133,49 +131,6 @@ impl LockWaits {
         blockers.split([' ', ',']).any(|word| self.waiters.contains(word))
             || self.unseen_ns.iter().any(|ns| (during.from_ns..=during.until_ns).contains(ns))
     }
-}
-
-/// Checks that each row that an error names had another writer at the time, and that this writer
-/// has committed if the error says so. Also checks that no key escapes row-level security.
-pub fn check(history: &[Execution]) -> Result<(), String> {
-    for (at, failed) in history.iter().enumerate() {
-        let Some((_, Err(error))) = failed.steps.last() else { continue };
-        let Some((table, id)) = named_row(error) else { continue };
-        let is_shown = id.is_some() || error.contains(" by a transaction that ");
-        if failed.is_tenant && is_shown && matches!(table, "item" | "account") {
-            return Err(format!("an error shows a row despite its policy:\n{failed}"));
-        }
-        // Triggers and clients write these tables in any transaction.
-        let covers = |row: &String| {
-            matches!(table, "log" | "marker")
-                || row.split_once('=').is_some_and(|(name, key)| {
-                    name == table && (key == "*" || id.is_none_or(|id| id == key))
-                })
-        };
-        let explains = |other: &Execution| {
-            // The server can continue a transaction that its client has given up.
-            let is_abandoned = other
-                .steps
-                .iter()
-                .any(|(_, reply)| reply.as_ref().is_err_and(|error| !error.contains("40001")));
-            let until_ns = if is_abandoned { u64::MAX } else { other.until_ns };
-            let is_maintenance = other.steps[0].0.plain.is_empty();
-            let has_outcome =
-                other.effect != Effect::None || is_abandoned || !error.contains("that committed");
-            let has_written =
-                other.steps.iter().flat_map(|(statement, _)| &statement.writes).any(covers);
-            Period { from_ns: other.from_ns, until_ns }
-                .with_grace()
-                .overlaps(Period { from_ns: failed.from_ns, until_ns: failed.until_ns })
-                && (is_maintenance || has_outcome && has_written)
-        };
-        if !history[..at].iter().chain(&history[at + 1..]).any(explains) {
-            return Err(format!(
-                "no other transaction wrote the row that this error names:\n{failed}"
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Returns the table that `error` names, without the suffix of a partition, and the row's key if

@@ -10,7 +10,6 @@ use basalt_sqlgen::rng::SeededRng;
 use super::Case;
 use crate::light_cluster::Cluster;
 use crate::oracle::postgres::Postgres;
-use crate::oracle::serial::Database;
 use crate::workload::{SECOND_NS, wire};
 
 /// The number of buckets, which one, two or three replica sets can share equally.

@@ -40,9 +40,6 @@ const SLOT_LOST: [SqlState; 3] =
 /// The most by which the stamps may lead the true time, if the clocks are right.
 const CLOCK_ERROR_NS: u64 = SECOND_NS / 2;
 const INCREMENTAL: Options = Options { mode: Mode::Incremental, starts_over: false };
-/// The shared tables. A snapshot does not cover the definition of the view `setting`.
-const SHARED_TABLES: [&str; 5] =
-    ["shared.account", "shared.folder", "shared.item", "shared.seat", "shared.log"];
 
 /// The shared tables after the transactions up to `stamp`.
 struct Snapshot {
@@ -78,8 +75,10 @@ pub(super) async fn run(
             _ => Err(error),
         }))?;
         source.session.sleep(rng.below(SECOND_NS / 2)).await?;
-        if reference.shared.is_some() && !source.session.is_after_faults() {
-            snapshots.extend(source.snapshot().await?);
+        if let Some(query) = reference.shared_rows()
+            && !source.session.is_after_faults()
+        {
+            snapshots.extend(source.snapshot(&query).await?);
         }
         if reference.has_one_wrong_clock {
             marks_ns.push(source.mark(marks_ns.len()).await?);
@@ -169,7 +168,7 @@ fn check_earlier_state(
         return Ok(());
     };
     sometimes!("backup: a restore is compared with a snapshot");
-    let rows = Dump::of(&[target.require(&dump::select_rows(SHARED_TABLES.into_iter()))?]);
+    let rows = Dump::of(&[target.require(&reference.shared_rows().unwrap_or_default())?]);
     snapshot.rows.compare(&rows).map_err(|problem| format!("in {name} as of {until}, {problem}"))
 }
 
@@ -296,15 +295,15 @@ impl Source {
         Ok(self.session.now_ns())
     }
 
-    /// Tries to read the shared tables in the snapshot of a temporary slot.
-    async fn snapshot(&mut self) -> Result<Option<Snapshot>, Problem> {
+    /// Tries to run `query` in the snapshot of a temporary slot.
+    async fn snapshot(&mut self, query: &str) -> Result<Option<Snapshot>, Problem> {
         let session = &mut self.session;
         let settings = std::mem::replace(&mut session.settings, &[("replication", "database")]);
         session.close();
         let slot = format!("snapshot_{} TEMPORARY", session.rng.next_u64());
         let mut snapshot = None;
         if let Some(position) = begin_at_slot(session, &slot).await? {
-            let reply = send_once(session, &dump::select_rows(SHARED_TABLES.into_iter())).await?;
+            let reply = send_once(session, query).await?;
             let stamp = Position(position).confirmed_stamp();
             snapshot = reply.map(|reply| Snapshot { stamp, rows: Dump::of(&[reply]) });
         }

@@ -21,6 +21,7 @@ use std::rc::Rc;
 
 use basalt_core::backup::protocol::Request;
 use basalt_core::runtime::Rng;
+use basalt_sqlgen::program::concurrent::Workload;
 
 use crate::faults::FaultKind;
 use crate::feature::Feature;
@@ -45,11 +46,7 @@ pub fn clients(
 ) -> Vec<Client> {
     let reference = || Reference {
         feed: plan.feed.as_ref().map(|_| feed.clone()),
-        shared: plan.shared.as_ref().map(|_| shared.clone()),
-        invariants: match plan.shared {
-            Some(_) => shared::invariants(&plan.features, &mut rng.fork("invariants")),
-            None => Vec::new(),
-        },
+        shared: plan.shared.clone().map(|workload| (workload, shared.clone())),
         has_one_log: !plan.topology.has_several_sets(),
         has_one_wrong_clock: !plan.has(Feature::Clocks)
             && !plan.has(Feature::Upgrade)
@@ -100,10 +97,8 @@ async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Problem> 
 struct Reference {
     /// The history of the `feed` workload, if the run has it.
     feed: Option<SharedHistory>,
-    /// The history of the `shared` workload, if the run has it.
-    shared: Option<Rc<RefCell<Vec<Execution>>>>,
-    /// The queries of the shared tables that must return true in every state.
-    invariants: Vec<String>,
+    /// The `shared` workload and its history, if the run has it.
+    shared: Option<(Workload, Rc<RefCell<Vec<Execution>>>)>,
     /// Whether the source has one replica set. Only then are its commit stamps a serial order.
     has_one_log: bool,
     /// Whether one clock is days ahead for a while, and all others are right.
@@ -131,18 +126,25 @@ impl Reference {
             replica.check()?;
             tables = Some(replica.tables);
         }
-        for query in &self.invariants {
-            if copy.require(query)?.value() != Some("t") {
+        if let Some((workload, _)) = &self.shared {
+            let query = shared::invariant(workload);
+            if copy.require(&query)?.value() != Some("t") {
                 return Err(format!("this is not true: {query}"));
             }
         }
         Ok(tables)
     }
 
+    /// Returns the query for the rows of the shared tables, if the run has them.
+    fn shared_rows(&self) -> Option<String> {
+        let tables = shared::tables(&self.shared.as_ref()?.0);
+        Some(dump::select_rows(tables.iter().map(String::as_str)))
+    }
+
     /// Adds the shared tables of `copy` to their history, as a read between the two times.
     fn record_read(&self, copy: &mut Target, from_ns: u64, until_ns: u64) -> Result<(), String> {
-        let Some(history) = &self.shared else { return Ok(()) };
-        let read = shared::read_copy(from_ns, until_ns, |sql| copy.require(sql))?;
+        let Some((workload, history)) = &self.shared else { return Ok(()) };
+        let read = shared::read_copy(workload, from_ns, until_ns, |sql| copy.require(sql))?;
         history.borrow_mut().push(read);
         Ok(())
     }

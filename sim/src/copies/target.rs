@@ -47,8 +47,7 @@ impl Target {
     pub fn connect(&mut self) -> Result<(), String> {
         for _ in 0..ATTEMPTS_MAX {
             if self.cluster.connect(0).is_ok() {
-                // The invariants of the shared tables do not name their schema.
-                return self.require("set search_path = shared").map(drop);
+                return Ok(());
             }
             self.cluster.run_for(RETRY_NS)?;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_core::runtime::Rng;
+use basalt_sqlgen::program::concurrent::{self, Options, Workload};
 use basalt_sqlgen::program::{self, Kind};
 use basalt_sqlgen::rng::SeededRng;
 
@@ -10,10 +11,12 @@ use crate::feature::Dimension;
 use crate::feature::Feature::*;
 use crate::plan::{ClientPlan, Plan};
 use crate::plugin::bank;
+use crate::workload;
 use crate::workload::program::{Markers, SqlPlan};
-use crate::workload::{self, shared};
 
 const FILL_CLIENTS: u16 = 4;
+/// The number of transactions per client of the shared tables.
+const SHARED_TRANSACTIONS: usize = 70;
 /// The maximum number of rows per bulk insert, which is several turns of work.
 const BULK_ROWS: u64 = 6_000;
 /// The approximate number of requests per transaction.
@@ -28,7 +31,7 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
             MillionRows => {
                 plan.clients = workload::generate_fill(FILL_CLIENTS, chaos_ms, topology, rng)
             }
-            Shared => plan.shared = Some(shared::generate(&plan.features, rng)),
+            Shared => plan.shared = Some(shared(plan, rng)),
             Programs => plan.sql = Some(programs(plan, rng)),
             Feed => plan.feed = Some(super::feed::writers(plan, rng)),
             Plugin => plan.plugin = Some(bank::spec(plan)),
@@ -85,13 +88,32 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
     clients
 }
 
+/// Returns the kinds of statement that no workload of `plan` may have.
+fn omitted_kinds(plan: &Plan) -> BTreeSet<Kind> {
+    let named = plan.recipe.omitted_sql.iter().flat_map(|name| Kind::named(name));
+    // A snapshot that exists on only one follower cannot serve functions.
+    named.chain(plan.has(FollowerReads).then_some(Kind::ReadOnly)).collect()
+}
+
+fn shared(plan: &Plan, rng: &mut Rng) -> Workload {
+    let mut omitted = omitted_kinds(plan);
+    omitted.extend((!plan.has(ColdTables)).then_some(Kind::ColdTable));
+    omitted.extend((!plan.has(Maintenance)).then_some(Kind::Maintenance));
+    let (is_current, has_tiers) = (!plan.has(Upgrade), plan.has(Tiers));
+    let options = Options { omitted, is_current, has_tiers, has_search: plan.has(Search) };
+    let client = |number| concurrent::Client {
+        is_read_committed: plan.has(ReadCommitted) && number % 2 == 1,
+        is_tenant: plan.has(Policies) && number >= 2,
+        transactions: Vec::new(),
+    };
+    let clients = (0..rng.range(3, 4)).map(client).collect();
+    concurrent::generate(SeededRng::new(rng.next_u64(), 0), &options, clients, SHARED_TRANSACTIONS)
+}
+
 fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
-    let mut omitted: BTreeSet<Kind> =
-        plan.recipe.omitted_sql.iter().flat_map(|name| Kind::named(name)).collect();
+    let mut omitted = omitted_kinds(plan);
     // A statement on a large table would outlast the timeouts of a run with faults or small slices.
     omitted.extend((!plan.has(Calm) || plan.has(SmallSlices)).then_some(Kind::LargeTable));
-    // A snapshot that exists on only one follower cannot serve functions.
-    omitted.extend(plan.has(FollowerReads).then_some(Kind::ReadOnly));
     // The oracle replays each client by itself, and a marker needs a simple query.
     omitted.extend([Kind::SecondClient, Kind::Bind]);
     let checks_outage = plan.has(CatalogOutage);

@@ -4,10 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Login};
-use basalt_sqlgen::program::{Reply, Request};
+use basalt_sqlgen::program::{Namespace, Reply, Request};
 use bytes::{Bytes, BytesMut};
 
-use super::serial::Database;
 use crate::workload::wire;
 
 /// The settings of each session. Compiling the generated queries would take longer than running
@@ -46,26 +45,17 @@ impl Postgres {
         Ok(postgres)
     }
 
-    /// Opens a session for the shared workload, and drops the schema and the role that an earlier
-    /// replay has left.
-    pub fn connect(url: &str) -> Result<Postgres, String> {
-        let mut postgres = Postgres::open(url)?;
-        postgres.execute("drop schema if exists shared cascade; drop role if exists sim_tenant")?;
-        // Unlike Basalt, PostgreSQL needs an extension for `=` in a GiST exclusion constraint.
-        postgres.execute("create extension if not exists btree_gist schema pg_catalog")?;
-        Ok(postgres)
-    }
-
     /// Runs `request` as a simple query, and returns its reply.
     pub fn run(&mut self, request: &Request) -> Result<Reply, String> {
-        self.reply_to(&wire::encode(request, false))
-    }
-
-    fn reply_to(&mut self, request: &[u8]) -> Result<Reply, String> {
-        match self.exchange(request)? {
+        match self.exchange(&wire::encode(request, false))? {
             ClientEvent::Reply(reply) => Ok(wire::decode(reply)),
             other => Err(format!("PostgreSQL answered with {other:?}")),
         }
+    }
+
+    /// Runs `text` as a simple query, and returns its reply.
+    pub fn query(&mut self, text: &str) -> Result<Reply, String> {
+        self.run(&Namespace::numbered(0).request(text))
     }
 
     fn exchange(&mut self, request: &[u8]) -> Result<ClientEvent, String> {
@@ -85,13 +75,5 @@ impl Postgres {
             self.client.receive(bytes, &mut response).map_err(|error| error.to_string())?;
             self.stream.write_all(&response).map_err(|error| error.to_string())?;
         }
-    }
-}
-
-impl Database for Postgres {
-    fn query(&mut self, text: &str) -> Result<Reply, String> {
-        let mut request = BytesMut::new();
-        client::query(&mut request, text);
-        self.reply_to(&request)
     }
 }

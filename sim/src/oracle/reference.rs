@@ -25,7 +25,7 @@ impl Reference {
         let mut reference = Reference { cluster, namespace: namespace.clone(), status: b'I' };
         reference.open_session()?;
         if has_homes {
-            reference.require(&namespace.request("alter system set default_placement = home"))?;
+            reference.execute("alter system set default_placement = home")?;
         }
         for request in namespace.database_setup() {
             reference.require(&request)?;
@@ -37,7 +37,7 @@ impl Reference {
     pub fn open_session(&mut self) -> Result<(), String> {
         self.cluster.add_connection(0)?;
         let setup = self.namespace.session_setup();
-        self.require(&setup)
+        self.require(&setup).map(drop)
     }
 
     /// Closes the session that was opened last.
@@ -56,21 +56,19 @@ impl Reference {
 
     /// Rolls back the open transaction block, if there is one.
     pub fn roll_back(&mut self) -> Result<(), String> {
-        let rollback = self.namespace.request("rollback");
-        if self.status == b'I' { Ok(()) } else { self.require(&rollback) }
+        if self.status == b'I' { Ok(()) } else { self.execute("rollback").map(drop) }
     }
 
-    fn require(&mut self, request: &Request) -> Result<(), String> {
+    /// Runs `text` in the namespace, and also fails if the reply is an error.
+    pub fn execute(&mut self, text: &str) -> Result<Reply, String> {
+        self.require(&self.namespace.request(text))
+    }
+
+    fn require(&mut self, request: &Request) -> Result<Reply, String> {
         let reply = self.run(request)?;
         match reply.error {
-            None => Ok(()),
+            None => Ok(reply),
             Some(_) => Err(format!("the reference instance answered {request} with {reply}")),
         }
-    }
-}
-
-impl super::serial::Database for Reference {
-    fn query(&mut self, text: &str) -> Result<Reply, String> {
-        self.run(&self.namespace.request(text))
     }
 }

@@ -11,28 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use basalt_core::types::quote_literal;
-use basalt_sqlgen::program::{Comparison, Difference, Reply};
+use basalt_sqlgen::program::concurrent::{IN_TIER, TENANT, Workload};
+use basalt_sqlgen::program::{Difference, Reply, Request, ResultSet};
 
-use crate::workload::shared::{CONTENTS, Effect, Execution, SharedPlan};
+use super::Reference;
+use crate::workload::shared::{self, Effect, Execution, VIEW};
 
 /// The number of replayed transactions after which the search gives up.
 const REPLAYS_MAX: usize = 20_000;
-
-/// A session of a superuser in an empty database.
-pub trait Database {
-    /// Runs `text` as a simple query. Fails if there is no reply.
-    fn query(&mut self, text: &str) -> Result<Reply, String>;
-
-    /// Runs `text`, and also fails if the reply is an error.
-    fn execute(&mut self, text: &str) -> Result<Reply, String> {
-        let reply = self.query(text)?;
-        if reply.error.is_none() {
-            Ok(reply)
-        } else {
-            Err(format!("the reference answered {text} with {reply}"))
-        }
-    }
-}
 
 /// The contents of all tables, as the script that loads them.
 type State = Rc<str>;
@@ -45,26 +31,24 @@ pub enum Conclusion {
     Undecided,
 }
 
-/// Searches for a serial order of `history` on `reference`.
+/// Searches for a serial order of `history`, which clients of `workload` have recorded.
 ///
 /// # Errors
 /// Describes the transaction that ends the longest valid order, or a failure of the reference.
-pub fn check(
-    plan: &SharedPlan,
-    history: &[Execution],
-    reference: &mut dyn Database,
-) -> Result<Conclusion, String> {
+pub fn check(workload: &Workload, history: &[Execution]) -> Result<Conclusion, String> {
+    let mut reference = Reference::start(&shared::namespace(), false)?;
+    for statement in &workload.setup {
+        reference.run(&shared::namespace().request(&statement.text.replace(IN_TIER, "")))?;
+    }
     // The reference must not share the cluster's access paths and join methods.
     reference.execute(
-        "set search_path = shared; set enable_indexscan = off; set enable_hashjoin = off;
-        set enable_indexonlyscan = off",
+        "set enable_indexscan = off; set enable_hashjoin = off; set enable_indexonlyscan = off",
     )?;
-    for statement in plan.schema.iter().filter(|statement| !statement.plain.is_empty()) {
-        reference.execute(&statement.plain)?;
-    }
     let mut pending: Vec<usize> = (0..history.len()).collect();
+    pending.retain(|at| !history[*at].is_maintenance());
     pending.sort_by_key(|at| deadline_ns(&history[*at]));
     let mut search = Search {
+        workload,
         history,
         reference,
         loaded: None,
@@ -85,8 +69,9 @@ fn deadline_ns(execution: &Execution) -> u64 {
 }
 
 struct Search<'a> {
+    workload: &'a Workload,
     history: &'a [Execution],
-    reference: &'a mut dyn Database,
+    reference: Reference,
     /// The state that the reference has, if it is known.
     loaded: Option<State>,
     /// The state to which each execution leads from a state, or the reply that differs.
@@ -147,71 +132,82 @@ impl Search<'_> {
             self.reference.execute(state)?;
         }
         if execution.is_tenant {
-            self.reference.execute("set role sim_tenant")?;
+            self.reference.execute(&format!("set role {TENANT}"))?;
         }
-        let (mut mismatch, mut status) = (None, b'I');
-        for (statement, actual) in &execution.steps {
-            if mismatch.is_some()
-                || statement.plain.is_empty()
-                || actual.is_err() && execution.effect == Effect::None
-            {
+        let (mut mismatch, mut has_committed) = (None, false);
+        for (request, actual) in &execution.steps {
+            if mismatch.is_some() || actual.is_err() && execution.effect == Effect::None {
                 break;
             }
-            let expected = self.reference.query(&statement.plain)?;
-            status = expected.status;
-            let (text, found) = (&statement.text, difference(&statement.plain, expected, actual));
+            let expected = self.reference.run(request)?;
+            has_committed = expected.status == b'I' && expected.error.is_none();
+            let found = difference(request, expected, actual);
             mismatch = found.map(|Difference { aspect, expected, actual }| {
                 let replies = format!("  reference: {expected}\n  cluster:   {actual}");
-                format!("difference in {aspect} at: {text}\n{replies}")
+                format!("difference in {aspect} at: {request}\n{replies}")
             });
         }
-        if status != b'I' {
-            self.reference.execute("rollback")?;
-        } else if mismatch.is_some()
-            && execution.steps.iter().any(|(statement, _)| !statement.writes.is_empty())
-        {
-            self.loaded = None;
-        }
+        self.reference.roll_back()?;
         if execution.is_tenant {
             self.reference.execute("reset role")?;
         }
         Ok(match mismatch {
-            Some(mismatch) => Err(mismatch),
+            Some(mismatch) => {
+                self.loaded.take_if(|_| has_committed);
+                Err(mismatch)
+            }
             None if execution.effect == Effect::None => Ok(state.clone()),
             None => Ok(self.dump()?),
         })
     }
 
+    /// Returns the state of the reference.
     fn dump(&mut self) -> Result<State, String> {
-        let mut script = "set local session_replication_role = replica".to_owned();
-        for (table, query) in CONTENTS {
-            let literal =
-                |value: &Option<String>| value.as_deref().map_or("null".to_owned(), quote_literal);
-            let rows = self.reference.execute(query)?.results.remove(0).rows;
-            let rows: Vec<String> = rows
-                .iter()
-                .map(|row| row.iter().map(literal).collect::<Vec<_>>().join(","))
-                .collect();
-            script += &format!("; delete from {table}");
-            if !rows.is_empty() {
-                script += &format!("; insert into {table} values ({})", rows.join("),("));
-            }
+        // Another order can replay a transaction again, with the same marker.
+        const UNMARK: &str = "delete from harness_app_.markers";
+        let queries = shared::contents(self.workload).join("; ");
+        let reply = self.reference.execute(&format!("{queries}; {UNMARK}"))?;
+        let (tables, rest) = reply.results.split_at(self.workload.tables.len());
+        let mut script = format!("set local session_replication_role = replica; {UNMARK}");
+        for (name, rows) in self.workload.tables.iter().zip(tables) {
+            script += &format!("; delete from {name}{}", insertion(name, rows));
         }
+        let value = rest[0].rows[0][0].as_deref().unwrap_or_default();
+        script += &format!("; create or replace view {VIEW} as select {value} as n");
         Ok(self.loaded.insert(script.into()).clone())
     }
 }
 
-/// Compares two replies to `sql`. If `actual` was lost, it has committed and so must succeed.
-fn difference(sql: &str, expected: Reply, actual: &Result<Reply, String>) -> Option<Difference> {
-    let is_ordered = sql.starts_with("fetch") || sql.contains("order by") && sql.ends_with(" id");
-    let comparison = if is_ordered { Comparison::Ordered } else { Comparison::Unordered };
+/// Returns a semicolon and the statement that inserts `rows` into `table`, or nothing if there are
+/// none. The text does not depend on their order.
+fn insertion(table: &str, rows: &ResultSet) -> String {
+    let value = |(value, (column, _)): (&Option<String>, &(String, u32))| match value {
+        // The names of all generated columns have this prefix.
+        _ if column.starts_with("twice") => "default".to_owned(),
+        Some(text) => quote_literal(text),
+        None => "null".to_owned(),
+    };
+    let row = |row: &Vec<_>| row.iter().zip(&rows.columns).map(value).collect::<Vec<_>>().join(",");
+    let mut rows: Vec<String> = rows.rows.iter().map(row).collect();
+    rows.sort_unstable();
+    match rows.is_empty() {
+        true => String::new(),
+        false => format!("; insert into {table} values ({})", rows.join("),(")),
+    }
+}
+
+/// Compares two replies to `request`. If `actual` was lost, it has committed and so must succeed.
+fn difference(
+    request: &Request,
+    expected: Reply,
+    actual: &Result<Reply, String>,
+) -> Option<Difference> {
     match actual {
-        // The reference models a view as a table, so only the outcome of its replacement counts.
-        Ok(actual) if actual.results.iter().all(|result| result.tag != "CREATE VIEW") => {
-            // A query at READ COMMITTED is replayed outside its block.
-            Reply { status: actual.status, ..expected }.difference(actual, comparison)
+        // A query at READ COMMITTED is replayed outside its block.
+        Ok(actual) => {
+            Reply { status: actual.status, ..expected }.difference(actual, request.comparison)
         }
-        _ => expected.error.is_some().then(|| Difference {
+        Err(_) => expected.error.is_some().then(|| Difference {
             aspect: "outcome",
             expected: expected.to_string(),
             actual: "success".to_owned(),

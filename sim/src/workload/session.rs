@@ -105,7 +105,6 @@ impl Session {
             link,
             setup: namespace.request(match workload {
                 Feature::Feed => "set search_path = feed",
-                Feature::Shared => "set search_path = shared",
                 _ => "reset search_path",
             }),
             workload,
@@ -543,7 +542,7 @@ impl Session {
         timeout_ns: u64,
     ) -> Result<Result<Reply, Interruption>, Problem> {
         let cache = self.prepared.as_mut().filter(|_| request.copy_data.is_none());
-        let prepared = cache.and_then(|cache| cache.encode(&request.text));
+        let prepared = cache.and_then(|cache| cache.encode(request));
         let bytes = prepared.unwrap_or_else(|| wire::encode(request, self.uses_extended_protocol));
         self.act(ClientAction::Send(bytes.freeze()));
         let reply = match self.event(timeout_ns).await? {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use basalt_core::pgwire::client::{self, BindRequest, Client, Login, ResultEnd};
-use basalt_sqlgen::program::{Purpose, Reply, Request, ResultSet, SqlError};
-use bytes::{BufMut, Bytes, BytesMut};
+use basalt_sqlgen::program::{Kind, Purpose, Reply, Request, ResultSet, SqlError};
+use bytes::{Bytes, BytesMut};
 
 const INT4_OID: u32 = 23;
 
@@ -41,29 +41,13 @@ pub fn encode(request: &Request, prefers_extended: bool) -> BytesMut {
     }
     client::query(&mut bytes, &request.text);
     if let Some(data) = &request.copy_data {
-        let is_binary = request.text.contains("(format binary)");
-        let data = if is_binary { binary_rows(data) } else { data.clone().into_bytes() };
         // The boundaries of messages need not be those of rows or values.
-        for chunk in data.chunks(11) {
+        for chunk in data.as_bytes().chunks(11) {
             client::copy_data(&mut bytes, Bytes::copy_from_slice(chunk));
         }
         client::copy_done(&mut bytes);
     }
     bytes
-}
-
-/// Converts `csv`, whose values are all of type `int4`, to the binary format of `COPY`.
-fn binary_rows(csv: &str) -> Vec<u8> {
-    let mut data = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0".to_vec();
-    for line in csv.lines() {
-        data.put_u16(line.split(',').count() as u16);
-        for value in line.split(',').map(|text| text.parse::<i32>().ok()) {
-            data.put_i32(if value.is_some() { 4 } else { -1 });
-            data.extend(value.into_iter().flat_map(i32::to_be_bytes));
-        }
-    }
-    data.put_i16(-1);
-    data
 }
 
 /// The named prepared statements of one connection, keyed by SQL text.
@@ -95,9 +79,18 @@ impl StatementCache {
         client::bind(out, BindRequest { statement, parameters: values, ..BindRequest::default() });
     }
 
-    /// Encodes `text` as a prepared statement whose parameters are its integer constants. Returns
-    /// `None` unless it is a single statement that can have parameters.
-    pub fn encode(&mut self, text: &str) -> Option<BytesMut> {
+    /// Encodes `request` as a prepared statement. Its integer constants become parameters, unless
+    /// it has generated expressions, in which a constant can also be a position or a type modifier.
+    /// Returns `None` unless it is a single statement that can have parameters.
+    pub fn encode(&mut self, request: &Request) -> Option<BytesMut> {
+        let has_parameters = match request.purpose {
+            Purpose::Statement(Kind::Lookup | Kind::LockingRead | Kind::Transfer) => true,
+            Purpose::Statement(Kind::LedgerQuery | Kind::ReadAndWrite) => {
+                !request.text.contains(" as x")
+            }
+            _ => false,
+        };
+        let text = &request.text;
         let verbs = ["select", "insert", "update", "delete", "merge", "with", "call"];
         verbs.iter().find(|verb| text.starts_with(**verb) && !text.contains(';'))?;
         let (mut sql, mut values, mut is_quoted) = (String::new(), Vec::new(), false);
@@ -105,7 +98,7 @@ impl StatementCache {
             |character: char| !character.is_alphanumeric() && !"_.".contains(character);
         for token in text.split_inclusive(is_separator) {
             let word = token.trim_end_matches(is_separator);
-            if !is_quoted && word.parse::<i32>().is_ok() {
+            if has_parameters && !is_quoted && word.parse::<i32>().is_ok() {
                 values.push(Some(word.to_owned().into()));
                 sql += &format!("${}{}", values.len(), &token[word.len()..]);
             } else {

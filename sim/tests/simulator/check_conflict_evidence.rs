@@ -5,7 +5,6 @@ use basalt_core::shard::txn::ShardEntry;
 use basalt_core::types::memcomparable::KeyOrder;
 use basalt_core::types::{Datum, RowWrite, SqlType, memcomparable};
 use basalt_sim::check::conflict_evidence::*;
-use basalt_sim::workload::shared::{Effect, Execution, Statement};
 
 #[test]
 fn named_transaction_must_have_logged_the_key() {
@@ -22,31 +21,4 @@ fn named_transaction_must_have_logged_the_key() {
     assert!(confirms(3, "committed at 0/7") && !confirms(4, "committed at 0/7"));
     assert!(confirms(3, "is committing at 0/7") && !confirms(3, "is committing at 0/8"));
     assert!(!confirms(3, "committed at 0/8") && !confirms(3, "instance 1 is committing"));
-}
-
-#[test]
-fn named_row_needs_a_writer_with_the_named_outcome() {
-    let execution = |row: &str, reply, effect| {
-        let statement = Statement { text: "x".into(), plain: "x".into(), writes: vec![row.into()] };
-        Execution {
-            client: 0,
-            is_tenant: false,
-            from_ns: 1,
-            until_ns: 2,
-            steps: vec![(statement, reply)],
-            effect,
-        }
-    };
-    let error =
-        "40001 Key (id)=(3) of relation \"item_1\" was changed by a transaction that committed";
-    let accepts = |row, effect| {
-        check(&[
-            execution("item=3", Err(error.to_owned()), Effect::None),
-            execution(row, Ok(Default::default()), effect),
-        ])
-        .is_ok()
-    };
-    assert!(accepts("item=3", Effect::Committed) && accepts("item=*", Effect::Unknown));
-    assert!(!accepts("item=4", Effect::Committed) && !accepts("seat=3", Effect::Committed));
-    assert!(!accepts("item=3", Effect::None));
 }

@@ -211,8 +211,8 @@ fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
                 .flat_map(|execution| &execution.steps)
                 .any(|(_, reply)| reply.as_ref().is_err_and(|error| error.contains(text)))
         };
-        has_error(false, ") of relation \"item\" was changed by a transaction that committed at ")
-            && has_error(true, "A row of relation \"item\" was changed by another transaction")
+        has_error(false, "\" was changed by a transaction that committed at ")
+            && has_error(true, "A row of relation \"tab")
     });
 }
 

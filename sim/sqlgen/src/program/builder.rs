@@ -92,7 +92,7 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    fn new(mut rng: SeededRng, omitted: &BTreeSet<Kind>) -> Builder {
+    pub fn new(mut rng: SeededRng, omitted: &BTreeSet<Kind>) -> Builder {
         let mut weights = BTreeMap::new();
         for kind in Kind::ALL {
             let factors: &[usize] =
@@ -128,17 +128,33 @@ impl Builder {
         self.weights.contains_key(&kind)
     }
 
+    /// Switches on `kind`, whatever weight it has drawn.
+    pub fn allow(&mut self, kind: Kind) {
+        self.weights.insert(kind, kind.weight());
+    }
+
+    /// Switches off the kinds that satisfy `is_forbidden`.
+    pub fn forbid(&mut self, is_forbidden: fn(Kind) -> bool) {
+        self.weights.retain(|kind, _| !is_forbidden(*kind));
+    }
+
     /// Returns true with a probability of `chance` percent, unless `kind` is switched off.
     pub fn sometimes(&mut self, kind: Kind, chance: usize) -> bool {
         self.rng.percent(chance) && self.allows(kind)
     }
 
-    fn add_opening(&mut self) {
+    /// Generates the types and routines that all tables and statements may use.
+    pub fn prelude(&mut self) -> Vec<Statement> {
         let kinds = [Kind::Enum, Kind::Domain, Kind::Composite, Kind::Collation];
         let mut statements: Vec<Statement> =
             kinds.into_iter().zip(PRELUDE).map(|(kind, text)| Statement::new(kind, text)).collect();
         let routines = self.expand(Kind::Prelude, &[], &Vec::new()).into_iter();
         statements.extend(routines.map(|tree| Statement::new(Kind::Prelude, tree.to_string())));
+        statements
+    }
+
+    fn add_opening(&mut self) {
+        let mut statements = self.prelude();
         for _ in 0..self.rng.between(2, 3) {
             statements.extend(self.create_table());
         }
@@ -488,7 +504,7 @@ fn is_probe(kind: Kind) -> bool {
     matches!(kind, AdvisoryLock | HeldCursor | Lastval | Nextval | Setval | TemporaryTable)
 }
 
-fn error_statement() -> Statement {
+pub(super) fn error_statement() -> Statement {
     Statement::new(Kind::Error, "select 1 / 0")
 }
 

@@ -217,6 +217,14 @@ kinds! {
     Notify "notify" SideEffect Anywhere 3 Safe "pg_notify(";
     AdvisoryLock "advisory-lock" SideEffect Alone 3 Safe "pg_advisory_unlock(";
 
+    Ledger "ledger" Ddl Part 1 Safe "add column balance ";
+    LedgerFeature "ledger-feature" Ddl Part 1 Safe "create event trigger ";
+    LedgerQuery "ledger-query" Query Part 1 Safe " as holds";
+    Transfer "transfer" Dml Part 1 Safe " set balance = ";
+    ReadAndWrite "read-and-write" Dml Part 1 Risky " set revision = ";
+    InternalCommit "internal-commit" Dml Part 1 Safe "call commit_transfer";
+    Maintenance "maintenance" Ddl Part 1 Risky " constraint known";
+
     Block "block" Feature Part 1 Safe "begin;";
     DdlInTransaction "ddl-in-transaction" Feature Part 1 Safe "begin;\nalter table ";
     MultiStatement "multi-statement" Feature Part 1 Safe " \\; ";
@@ -263,6 +271,11 @@ impl Kind {
         matches!(self.group(), Group::Query | Group::Dml)
             && self.placement() == Placement::Anywhere
             && !matches!(self, Kind::CopyTo | Kind::CopyFrom)
+    }
+
+    /// Returns whether only [concurrent](super::concurrent) clients use the kind.
+    pub fn is_concurrent(self) -> bool {
+        (Kind::Ledger..=Kind::Maintenance).contains(&self)
     }
 
     /// Returns the kind called `name`, or all kinds of the group called `name`. The result is empty

@@ -25,6 +25,7 @@
 mod access_control;
 pub mod audit;
 mod builder;
+pub mod concurrent;
 mod kind;
 mod model;
 mod reads_and_writes;

@@ -45,7 +45,7 @@ impl Namespace {
             "grant usage on schema harness_app_ to public",
             "create table if not exists harness_app_.numbered (previous int4, id serial primary key)",
             "create table if not exists harness_app_.markers (id int8 primary key, committed bool)",
-            "grant insert on harness_app_.markers to public",
+            "grant select, insert on harness_app_.markers to public",
         ];
         texts.iter().chain(&EXTENSIONS).map(|text| self.request(text)).collect()
     }

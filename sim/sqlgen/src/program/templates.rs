@@ -1,4 +1,4 @@
-//! Expansion of the templates in `templates.sql`.
+//! Expansion of the templates in `templates.sql` and `concurrent.sql`.
 //!
 //! A template starts with `--:`, the name of its [`Kind`], and the facts that must hold for it.
 //! Each of its statements starts on a line that is not indented. A template names no table or
@@ -41,7 +41,8 @@ static TEMPLATES: LazyLock<Vec<Template>> = LazyLock::new(|| {
         let statements = lines.map(str::to_owned).collect();
         Template { kind, conditions: words.collect(), statements }
     };
-    include_str!("templates.sql").split("\n--:").skip(1).map(parse).collect()
+    let source = concat!(include_str!("templates.sql"), include_str!("concurrent.sql"));
+    source.split("\n--:").skip(1).map(parse).collect()
 });
 
 /// Returns whether templates define the statements of `kind`.
@@ -60,7 +61,8 @@ fn fitting(kind: Kind, facts: &[&str]) -> Vec<&'static Template> {
     TEMPLATES.iter().filter(fits).collect()
 }
 
-fn facts_of(table: &Relation) -> Vec<&'static str> {
+/// Returns the facts that hold for `table`.
+pub(super) fn facts_of(table: &Relation) -> Vec<&'static str> {
     let properties = table.properties.iter().map(|kind| kind.name());
     properties.chain(table.has_other_unique_key.then_some("other-unique-key")).collect()
 }
@@ -90,7 +92,7 @@ impl Builder {
     }
 
     /// Draws the values of the placeholders for `table`. Returns `None` if it has only key columns.
-    fn bindings(&mut self, table: &Relation) -> Option<Bindings> {
+    pub fn bindings(&mut self, table: &Relation) -> Option<Bindings> {
         let columns = || table.columns.iter();
         let column = self.rng.choose(columns().filter(|column| !column.is_key))?;
         let integer = self.rng.choose(columns().filter(|column| is_integer(column)))?;

@@ -54,7 +54,14 @@ fn late_input_of_a_fuzzer_changes_only_the_end_of_a_program() {
 #[test]
 fn every_kind_is_generated() {
     let mut missing: BTreeSet<Kind> = Kind::ALL.iter().copied().collect();
-    for transaction in (0..1_000).flat_map(|seed| program(seed).transactions) {
+    let concurrent = |seed| {
+        let (options, clients) = (Default::default(), vec![Default::default()]);
+        let mut workload = concurrent::generate(SeededRng::new(seed, 0), &options, clients, LENGTH);
+        let setup = workload.setup.into_iter().map(Transaction::Single);
+        setup.chain(workload.clients.remove(0).transactions)
+    };
+    let programs = (0..1_000).flat_map(|seed| program(seed).transactions);
+    for transaction in (0..10).flat_map(concurrent).chain(programs) {
         if missing.is_empty() {
             break;
         }

@@ -8,24 +8,33 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_core::runtime::Rng;
-use basalt_sqlgen::program::{Reply, Request};
+use basalt_sqlgen::program::concurrent::{self, TENANT};
+use basalt_sqlgen::program::{
+    Ending, Kind, Purpose, Reply, Request, Requests, Statement, Step, Transaction,
+};
 
-use super::generate::audit;
-use super::{Effect, Execution, SharedClient, Statement};
+use super::{Effect, Execution, contents, namespace};
 use crate::feature::Feature;
 use crate::plan::Plan;
-use crate::workload::{Client, Interruption, Problem, Retries, Session};
+use crate::workload::{Client, Problem, Retries, Session};
 
-/// The errors of a schema change whose object already exists, or does not.
-const NOT_DUE: [&str; 4] = ["42P01", "42P07", "42704", "42710"];
+/// The errors of a schema change whose object already exists or does not, or that its table's
+/// properties rule out.
+const REFUSALS: [&str; 9] =
+    ["42P01", "42P07", "42704", "42710", "42809", "42P16", "0A000", "23503", "2BP01"];
 
 /// Returns the client that creates the schema, if `plan` has this workload.
 pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
-    let schema = plan.shared.as_ref()?.schema.clone();
+    let setup = plan.shared.as_ref()?.setup.clone();
     Some(Client::new(plan, Feature::Shared, rng, async move |mut session| {
-        for Statement { text, .. } in &schema {
-            if let Some(error) = session.insist(session.request(text)).await?.error {
-                return Err(Problem::Wrong(format!("{text} failed with: {error:?}")));
+        session.setup = namespace().session_setup();
+        for request in namespace().database_setup() {
+            session.require(&request).await?;
+        }
+        for Statement { text, kind, .. } in &setup {
+            let reply = session.insist(session.request(&namespace().request(text).text)).await?;
+            if reply.error.is_some() && kind.is_concurrent() {
+                return Err(Problem::Wrong(format!("{text} returned {reply}")));
             }
         }
         Ok(())
@@ -34,42 +43,61 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 
 /// Returns the clients of the fault phase, which append to `history`.
 pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) -> Vec<Client> {
-    let start = |(number, client): (usize, &SharedClient)| {
+    let Some(workload) = &plan.shared else { return Vec::new() };
+    let start = |(number, client): (usize, &concurrent::Client)| {
         Client::new(plan, Feature::Shared, rng.fork(&number.to_string()), |mut session| {
             session.think_ns =
                 plan.chaos_ms * 1_000_000 / if plan.is_dense() { 1_200 } else { 300 };
             session.prepared = (session.rng.below(3) != 0).then(Default::default);
             let level = if client.is_read_committed { "read committed" } else { "serializable" };
-            let role = if client.is_tenant { "sim_tenant" } else { "none" };
-            session.setup = session.request(&format!(
-                "set search_path = shared; set default_transaction_isolation = '{level}'; \
+            let role = if client.is_tenant { TENANT } else { "none" };
+            let setup = namespace().request(&format!(
+                "set search_path = app_main; set default_transaction_isolation = '{level}'; \
                  set role {role}"
             ));
-            Runner { session, number, client: client.clone(), history: history.clone() }
-                .run(audit(&plan.features))
+            session.setup = session.request(&setup.text);
+            // A snapshot that exists on only one follower cannot serve the function of a policy.
+            let is_unsupported = client.is_tenant && plan.has(Feature::FollowerReads);
+            let query = |text| Step::Statement(Statement::new(Kind::LedgerQuery, text));
+            let audit = Transaction::Block {
+                begin: if is_unsupported { "begin" } else { "begin read only" }.to_owned(),
+                steps: contents(workload).into_iter().map(query).collect(),
+                ending: Ending::Commit,
+            };
+            let setup = workload.setup.iter().filter(|_| client.is_tenant);
+            let hidden_rows = setup.filter_map(|statement| {
+                let rest = statement.text.strip_suffix(" enable row level security")?;
+                Some(format!(") of relation \"{}\"", rest.strip_prefix("alter table ")?))
+            });
+            let (client, history) = (client.clone(), history.clone());
+            Runner { session, number, client, history, hidden_rows: hidden_rows.collect() }
+                .run(audit)
         })
     };
-    plan.shared.iter().flat_map(|shared| &shared.clients).enumerate().map(start).collect()
+    workload.clients.iter().enumerate().map(start).collect()
 }
 
 struct Runner {
     session: Session,
     number: usize,
-    client: SharedClient,
+    client: concurrent::Client,
     history: Rc<RefCell<Vec<Execution>>>,
+    /// The words that would follow the key of a row that a policy may hide from the client.
+    hidden_rows: Vec<String>,
 }
 
 impl Runner {
-    async fn run(mut self, audit: Vec<Statement>) -> Result<(), Problem> {
+    async fn run(mut self, audit: Transaction) -> Result<(), Problem> {
         for (k, transaction) in std::mem::take(&mut self.client.transactions).iter().enumerate() {
             if self.session.view().is_after_faults {
                 break;
             }
-            let needs_marker =
-                self.history.borrow().iter().any(|execution| execution.effect == Effect::Unknown);
-            // A procedure cannot commit in a query that has another statement.
-            let needs_marker = needs_marker && !transaction[0].text.starts_with("call commit_");
-            self.execute(transaction, needs_marker.then_some(self.number * 1_000_000 + k)).await?;
+            let transaction = if *transaction == Transaction::Audit { &audit } else { transaction };
+            let needs_marker = transaction.writes()
+                && !matches!(transaction, Transaction::Probe(_))
+                && self.history.borrow().iter().any(|earlier| earlier.effect == Effect::Unknown);
+            let marker = needs_marker.then_some((self.number * 1_000_000 + k) as u64);
+            self.execute(transaction, marker).await?;
         }
         self.session.wait_until(|view| view.healthy_since_ns.is_some()).await?;
         let mut retries = Retries::default();
@@ -82,35 +110,33 @@ impl Runner {
     /// Runs and records `transaction`. Returns the reason if it is interrupted.
     async fn execute(
         &mut self,
-        transaction: &[Statement],
-        marker: Option<usize>,
+        transaction: &Transaction,
+        marker: Option<u64>,
     ) -> Result<Option<String>, Problem> {
         self.session.connect().await?;
-        let writes = transaction.iter().any(|statement| !statement.writes.is_empty());
-        let (client, is_tenant) = (self.number, self.client.is_tenant);
-        let empty = Execution {
-            client,
-            is_tenant,
-            from_ns: u64::MAX,
-            until_ns: 0,
-            steps: Vec::new(),
-            effect: Effect::None,
-        };
+        let (client, is_tenant, effect) = (self.number, self.client.is_tenant, Effect::None);
+        let empty =
+            Execution { client, is_tenant, from_ns: u64::MAX, until_ns: 0, steps: vec![], effect };
         let (mut execution, mut status, mut interruption) = (empty.clone(), b'I', None);
-        for (statement, position) in transaction.iter().zip(1..) {
-            let statement = match (status, &*statement.text) {
-                (b'E', "release s") => Statement::of("rollback to s"),
-                (b'E', text) if !text.starts_with("rollback") && text != "commit" => continue,
-                _ => statement.clone(),
-            };
-            let commits = writes
-                && position == transaction.len()
-                && status != b'E'
-                && statement.text != "rollback";
+        let mut requests = Requests::new(transaction, &namespace(), marker);
+        while let Some(request) = requests.next(status).filter(|_| interruption.is_none()) {
+            let commits = transaction.writes()
+                && match request.purpose {
+                    Purpose::Statement(Kind::Maintenance) => false,
+                    Purpose::Statement(_) | Purpose::MultiStatement => status == b'I',
+                    purpose => purpose == Purpose::Commit && status == b'T',
+                };
             self.session.think().await?;
             execution.from_ns = execution.from_ns.min(self.session.now_ns());
-            let reply = self.send(&statement, marker.filter(|_| commits)).await?;
+            let reply = self.session.send(&request).await?;
             execution.effect = match &reply {
+                Ok(reply) if !is_plausible(&request, reply) => {
+                    return Err(Problem::Violation(format!("{request} returned {reply}")));
+                }
+                Err(lost) if self.hidden_rows.iter().any(|row| lost.reason.contains(row)) => {
+                    let problem = format!("an error shows a row despite its policy: {lost:?}");
+                    return Err(Problem::Violation(problem));
+                }
                 Ok(reply) if commits && reply.error.is_none() => Effect::Committed,
                 Err(lost) if commits && lost.is_ambiguous => self.resolve(marker).await?,
                 _ => Effect::None,
@@ -119,14 +145,11 @@ impl Runner {
             let reply = reply.map_err(|lost| lost.reason);
             interruption = reply.as_ref().err().cloned();
             execution.until_ns = self.session.now_ns();
-            execution.steps.push((statement, reply));
-            if interruption.is_some() {
-                break;
-            }
-            if self.client.is_read_committed && !writes {
+            execution.steps.push((request, reply));
+            if self.client.is_read_committed && !transaction.writes() {
                 // Each query has its own snapshot.
                 let mut query = std::mem::replace(&mut execution, empty.clone());
-                query.steps.retain(|(statement, _)| statement.text.starts_with("select"));
+                query.steps.retain(|(request, _)| matches!(request.purpose, Purpose::Statement(_)));
                 self.record(query);
             }
         }
@@ -146,45 +169,26 @@ impl Runner {
         }
     }
 
-    /// Sends `statement`, after the insertion of `marker` if one is given, and checks the
-    /// properties of its reply that hold in any order of the transactions.
-    async fn send(
-        &mut self,
-        statement: &Statement,
-        marker: Option<usize>,
-    ) -> Result<Result<Reply, Interruption>, Problem> {
-        let insertion = marker.map(|id| format!("insert into marker values ({id}, true); "));
-        let text = insertion.unwrap_or_default() + &statement.text;
-        let copy_data = text.split_once(" -- ").map(|(_, rows)| rows.replace(' ', "\n") + "\n");
-        let request = Request { copy_data, ..self.session.request(&text) };
-        let mut sent = self.session.send(&request).await?;
-        let Ok(reply) = &mut sent else { return Ok(sent) };
-        reply.results.drain(..reply.results.len().saturating_sub(1));
-        for result in reply.results.iter_mut().filter(|_| statement.plain != statement.text) {
-            // The reference inserts the rows, and selects the value that a setting must have.
-            result.tag = result.tag.replace("COPY", "INSERT 0").replace("SHOW", "SELECT 1");
-        }
-        let is_plausible = match reply.sqlstate() {
-            None => !text.contains(" as holds") || reply.value() == Some("t"),
-            Some(state) if statement.plain.is_empty() => NOT_DUE.contains(&state),
-            // The reference would agree with an error such as 0A000, and leave a feature untested.
-            Some(state) => state.starts_with("23") || ["22012", "42501", "3B001"].contains(&state),
-        };
-        if is_plausible {
-            Ok(sent)
-        } else {
-            Err(Problem::Violation(format!("{text} returned {reply}")))
-        }
-    }
-
     /// Finds out whether the transaction with `marker` has committed, and keeps it from doing so
     /// later.
-    async fn resolve(&mut self, marker: Option<usize>) -> Result<Effect, Problem> {
-        let Some(id) = marker else { return Ok(Effect::Unknown) };
-        let fence = format!(
-            "insert into marker values ({id}, false) on conflict (id) do update set is_committed = marker.is_committed returning is_committed"
-        );
-        let reply = self.session.require(&self.session.request(&fence)).await?;
+    async fn resolve(&mut self, marker: Option<u64>) -> Result<Effect, Problem> {
+        let Some(marker) = marker else { return Ok(Effect::Unknown) };
+        let [fence, read] = namespace().marker_resolution(marker);
+        self.session.require(&fence).await?;
+        let reply = self.session.require(&read).await?;
         Ok(if reply.value() == Some("t") { Effect::Committed } else { Effect::None })
+    }
+}
+
+/// Returns whether `reply` has the properties that hold in any order of the transactions.
+fn is_plausible(request: &Request, reply: &Reply) -> bool {
+    match (request.purpose, reply.sqlstate()) {
+        (_, None) => !request.text.contains(" as holds") || reply.value() == Some("t"),
+        (Purpose::Statement(Kind::Maintenance), Some(state)) => REFUSALS.contains(&state),
+        // The reference would agree with an error such as 0A000, and leave a feature untested.
+        (Purpose::Statement(kind), Some(state)) if kind.is_concurrent() => {
+            state.starts_with('2') || ["42501", "P0002"].contains(&state)
+        }
+        (_, Some(state)) => !state.starts_with("XX"),
     }
 }

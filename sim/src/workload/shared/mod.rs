@@ -1,65 +1,41 @@
-//! Clients that run generated transactions on the same tables.
+//! Clients that run [generated transactions](basalt_sqlgen::program::concurrent) on the same tables.
 //!
-//! Every statement has two forms. The cluster runs one, on a schema with indexes, partitions, cold
-//! and global tables, and triggers and policies that change nothing. The
-//! [oracle](crate::oracle::serial) runs the *plain* form, on a schema without any of those. A bug
-//! in one of these features is thus found even though the reference runs the same code.
+//! The [oracle](crate::oracle::serial) searches for a serial order of the recorded executions.
 
 mod client;
-mod generate;
 
-use basalt_sqlgen::program::Reply;
-use serde::{Deserialize, Serialize};
+use basalt_sqlgen::program::concurrent::Workload;
+use basalt_sqlgen::program::{Kind, Namespace, Purpose, Reply, Request};
 
 pub use client::{clients, installer};
-pub use generate::{generate, invariants};
 
-/// Each table, with the query for its contents. `log` is only ever read through sums.
-pub const CONTENTS: [(&str, &str); 8] = [
-    ("account", "select * from account order by id"),
-    ("folder", "select * from folder order by id"),
-    ("item", "select * from item order by id"),
-    ("seat", "select id, place, span from seat order by id"),
-    ("booking", "select * from booking order by id"),
-    ("place", "select * from place order by id"),
-    ("setting", "select * from setting"),
-    ("log", "select source s, id, sum(delta), sum(n) from log group by s, id order by s, id"),
-];
-
+/// The view that some clients replace, which has one row.
+pub const VIEW: &str = "setting";
 /// The number under which reports show the read of a copy, which no client has.
 const COPY_CLIENT: usize = 99;
 
-/// The schema and the clients of the shared workload.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SharedPlan {
-    pub schema: Vec<Statement>,
-    pub clients: Vec<SharedClient>,
+/// Returns the namespace of the workload, which no program has.
+pub fn namespace() -> Namespace {
+    Namespace::numbered(99)
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SharedClient {
-    /// Whether the client has the role to which the policies apply.
-    pub is_tenant: bool,
-    /// Whether the client runs at READ COMMITTED. Each of its transactions then either only reads,
-    /// or locks every row that it reads.
-    pub is_read_committed: bool,
-    /// Each transaction is one statement, or a block with its `BEGIN` and its end.
-    pub transactions: Vec<Vec<Statement>>,
+/// Returns the name of each table of `workload`, with its schema.
+pub fn tables(workload: &Workload) -> Vec<String> {
+    let qualify = |table| namespace().request(&format!("app_main.{table}")).text;
+    workload.tables.iter().map(qualify).collect()
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Statement {
-    pub text: String,
-    /// The equivalent for the reference, which is empty if the statement changes no result.
-    pub plain: String,
-    /// The rows that the statement may write or lock, as `table=id` or `table=*`.
-    pub writes: Vec<String>,
+/// Returns a query for the rows of each table of `workload`, and lastly for those of the [`VIEW`].
+pub fn contents(workload: &Workload) -> Vec<String> {
+    let view = namespace().request(&format!("app_main.{VIEW}")).text;
+    tables(workload).iter().chain([&view]).map(|name| format!("select * from {name}")).collect()
 }
 
-impl Statement {
-    fn of(text: &str) -> Statement {
-        Statement { text: text.to_owned(), plain: text.to_owned(), writes: Vec::new() }
-    }
+/// Returns a query that returns true in every committed state of `workload`.
+pub fn invariant(workload: &Workload) -> String {
+    let tables = tables(workload);
+    let (ledger, open_commands) = (&tables[0], &tables[tables.len() - 1]);
+    format!("select sum(balance) = 0 and not exists (table {open_commands}) from {ledger}")
 }
 
 /// One execution of a transaction, which must appear to happen at one instant between its times.
@@ -69,32 +45,31 @@ pub struct Execution {
     pub is_tenant: bool,
     pub from_ns: u64,
     pub until_ns: u64,
-    /// The statements that were sent. Only the last can have an interruption instead of a reply.
-    pub steps: Vec<(Statement, Result<Reply, String>)>,
+    /// The requests that were sent. Only the last can have an interruption instead of a reply.
+    pub steps: Vec<(Request, Result<Reply, String>)>,
     pub effect: Effect,
 }
 
-/// Reads all tables of a copy of the database with `query`, whose search path must have them. The
-/// copy was taken between the two times, so it must look like a transaction that ran then.
+impl Execution {
+    /// Returns whether this is a schema change that must not change any result.
+    pub fn is_maintenance(&self) -> bool {
+        self.steps[0].0.purpose == Purpose::Statement(Kind::Maintenance)
+    }
+}
+
+/// Reads all tables of a copy of the database with `query`. The copy was taken between the two
+/// times, so it must look like a transaction that ran then.
 pub fn read_copy(
+    workload: &Workload,
     from_ns: u64,
     until_ns: u64,
     query: impl FnOnce(&str) -> Result<Reply, String>,
 ) -> Result<Execution, String> {
     // One message is one transaction. A live copy could commit between separate ones.
-    let queries = CONTENTS.map(|(_, sql)| sql);
-    let results = query(&queries.join("; "))?.results;
-    let replies = results.into_iter().map(|one| Reply { results: vec![one], ..Reply::default() });
-    let steps = queries.iter().zip(replies).map(|(sql, reply)| (Statement::of(sql), Ok(reply)));
-    let steps = steps.collect();
-    Ok(Execution {
-        client: COPY_CLIENT,
-        is_tenant: false,
-        from_ns,
-        until_ns,
-        steps,
-        effect: Effect::None,
-    })
+    let request = namespace().request(&contents(workload).join("; "));
+    let reply = Ok(query(&request.text)?);
+    let (steps, effect) = (vec![(request, reply)], Effect::None);
+    Ok(Execution { client: COPY_CLIENT, is_tenant: false, from_ns, until_ns, steps, effect })
 }
 
 /// The effect of an [`Execution`] on the tables.
@@ -111,19 +86,12 @@ pub enum Effect {
 impl std::fmt::Display for Execution {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let [from, until] = [self.from_ns, self.until_ns].map(|ns| ns as f64 / 1e9);
+        let (client, effect) = (self.client, self.effect);
         let role = if self.is_tenant { " as tenant" } else { "" };
-        writeln!(
-            f,
-            "-- client {}{role}, {from:.4} to {until:.4} s, effect: {:?}",
-            self.client, self.effect
-        )?;
-        for (statement, reply) in &self.steps {
-            writeln!(
-                f,
-                "{}; -- {}",
-                statement.text,
-                reply.as_ref().map_or_else(String::clone, Reply::to_string)
-            )?;
+        writeln!(f, "-- client {client}{role}, {from:.4} to {until:.4} s, effect: {effect:?}")?;
+        for (request, reply) in &self.steps {
+            let reply = reply.as_ref().map_or_else(String::clone, Reply::to_string);
+            writeln!(f, "{request} -- {reply}")?;
         }
         Ok(())
     }

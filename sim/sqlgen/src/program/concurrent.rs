@@ -1,0 +1,259 @@
+//! Transactions that several clients run on the same tables at the same time.
+//!
+//! The tables, their surroundings and most statements are drawn as those of a
+//! [`Program`](super::Program) are. The first table is the *ledger*. It keeps its rows, and has a
+//! column `balance` whose sum no transaction changes, so a torn read or a lost update is visible at
+//! once. Only the templates in `concurrent.sql` write the ledger.
+//!
+//! A runner must find a serial order of the transactions in which another database gives the same
+//! replies. Such an order exists at `READ COMMITTED` too, because each transaction at that level
+//! either only reads, or locks every row that it reads.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::builder::{Builder, error_statement};
+use super::model::Column;
+use super::templates::facts_of;
+use super::{Ending, Group, Kind, Statement, Step, Transaction};
+use crate::rng::SeededRng;
+
+/// The clause that places a table in the second tier, which only a cluster with tiers has.
+pub const IN_TIER: &str = " in tier cold";
+/// The role to which the policies apply.
+pub const TENANT: &str = "app_tenant";
+/// The number of the ledger's rows that the clients write.
+const ACCOUNTS: usize = 6;
+/// The number of routines around generated statements.
+const ROUTINES: usize = 4;
+
+/// The abilities of the cluster, and the optional parts of a workload.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub omitted: BTreeSet<Kind>,
+    /// Whether the cluster has the newest format from the start.
+    pub is_current: bool,
+    pub has_tiers: bool,
+    /// Whether the ledger has indexes for text, JSON, ranges and vectors.
+    pub has_search: bool,
+}
+
+/// The tables and the clients of a run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Workload {
+    /// The statements that create and fill the tables. Those of a [`Kind::is_concurrent`] kind must
+    /// succeed.
+    pub setup: Vec<Statement>,
+    /// The names of all tables, starting with the ledger.
+    pub tables: Vec<String>,
+    pub clients: Vec<Client>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Client {
+    /// Whether the client has the role [`TENANT`].
+    pub is_tenant: bool,
+    pub is_read_committed: bool,
+    pub transactions: Vec<Transaction>,
+}
+
+/// Generates the tables, and `length` transactions for each of `clients`.
+pub fn generate(
+    rng: SeededRng,
+    options: &Options,
+    mut clients: Vec<Client>,
+    length: usize,
+) -> Workload {
+    // The oracle restores the tables from their rows, which does not restore a sequence.
+    let omitted = options.omitted.iter().copied().chain([Kind::AddSerialColumn, Kind::LargeTable]);
+    let builder = Builder::new(rng, &omitted.collect());
+    let mut author =
+        Author { builder, options, ledger_relations: 0, has_versions: false, earlier: Vec::new() };
+    let setup = author.setup(clients.iter().any(|client| client.is_tenant));
+    for client in &mut clients {
+        client.transactions = (0..length).map(|_| author.transaction(client)).collect();
+    }
+    let relations = author.builder.model.relations.iter().filter(|table| table.is_table());
+    let tables = relations.map(|table| &*table.name).chain(["journal", "open_commands"]);
+    Workload { setup, tables: tables.map(str::to_owned).collect(), clients }
+}
+
+/// The state of the generation of one workload.
+struct Author<'a> {
+    builder: Builder,
+    options: &'a Options,
+    /// The number of relations at the start of the model that are the ledger or its views.
+    ledger_relations: usize,
+    /// Whether the ledger stores the versions of its rows.
+    has_versions: bool,
+    /// The generated statements so far, which clients repeat so that cached plans are used too.
+    earlier: Vec<Vec<Statement>>,
+}
+
+impl Author<'_> {
+    fn setup(&mut self, has_tenant: bool) -> Vec<Statement> {
+        if !self.options.omitted.contains(&Kind::ColdTable) {
+            self.builder.allow(Kind::ColdTable);
+        }
+        let mut setup = self.builder.prelude();
+        for at in 0..3 {
+            let mut statements = self.builder.create_table();
+            let create = &mut statements[0].text;
+            let is_plain = !create.contains(" globally") && !create.contains(" partition by ");
+            if self.options.has_tiers && is_plain && self.builder.rng.percent(50) {
+                create.push_str(IN_TIER);
+            }
+            setup.append(&mut statements);
+            if at == 0 {
+                setup.push(self.builder.load(Kind::Refill, 0));
+                self.ledger_relations = self.builder.model.relations.len();
+            }
+        }
+        if has_tenant {
+            setup.extend(self.builder.statements(Kind::Policy).into_iter().flatten());
+        }
+        self.has_versions = self.options.is_current
+            && !self.builder.model.relations[0].is_partitioned()
+            && self.builder.rng.percent(40);
+        setup.extend(self.templated(Kind::Ledger, &[]));
+        for fact in self.facts() {
+            setup.extend(self.templated(Kind::LedgerFeature, &[fact]));
+        }
+        for name in ["balance", "revision"] {
+            let column = Column { is_key: true, ..Column::new(name.into(), "int4") };
+            self.builder.model.relations[0].columns.push(column);
+        }
+        self.builder.forbid(Kind::is_ddl);
+        for _ in 0..ROUTINES {
+            let mut statements = self.generated(Kind::InRoutine);
+            if !statements.is_empty() {
+                setup.push(statements.remove(0));
+                statements.extend((0..4).flat_map(|_| self.generated(Kind::Repeat)));
+                self.earlier.extend(statements.into_iter().map(|call| vec![call]));
+            }
+        }
+        setup
+    }
+
+    /// Returns the facts that select the templates of the optional parts.
+    fn facts(&self) -> Vec<&'static str> {
+        let Options { is_current, has_search, .. } = *self.options;
+        let facts = [
+            ("maintenance", !self.options.omitted.contains(&Kind::Maintenance)),
+            ("current", is_current),
+            ("versions", self.has_versions),
+            ("search", has_search),
+            ("current-search", is_current && has_search),
+        ];
+        facts.into_iter().filter_map(|(fact, holds)| holds.then_some(fact)).collect()
+    }
+
+    /// Expands a template of `kind` for the ledger and another table.
+    fn templated(&mut self, kind: Kind, facts: &[&str]) -> Vec<Statement> {
+        let builder = &mut self.builder;
+        let others = builder.model.relations[self.ledger_relations..].iter();
+        let table = builder.rng.choose(others.filter(|table| table.is_table()));
+        let table = table.expect("the ledger is not the only table").clone();
+        let mut bindings = builder.bindings(&table).expect("a new table has further columns");
+        let ledger = &builder.model.relations[0];
+        let is_part = |column: &&Column| column.is_key && column.name.starts_with("col");
+        let part = ledger.columns.iter().find(is_part).map_or("revision", |column| &column.name);
+        let first = builder.rng.below(ACCOUNTS);
+        let second = (first + builder.rng.between(1, ACCOUNTS - 1)) % ACCOUNTS;
+        let is_global = self.options.is_current && builder.rng.percent(50);
+        bindings.extend([
+            ("LEDGER", ledger.name.clone().into()),
+            ("PART", part.to_owned().into()),
+            ("A", (first + 1).to_string().into()),
+            ("B", (second + 1).to_string().into()),
+            ("GLOBAL", if is_global { "with (global)" } else { "" }.into()),
+        ]);
+        let trees = builder.expand(kind, &[facts, &facts_of(&table)].concat(), &bindings);
+        let statements = trees.into_iter().map(|tree| Statement::new(kind, tree.to_string()));
+        statements.filter(|statement| !statement.text.is_empty()).collect()
+    }
+
+    /// Generates the statements of `kind` as a program would. Only plain queries see the ledger.
+    fn generated(&mut self, kind: Kind) -> Vec<Statement> {
+        let hidden =
+            if only_reads(kind) && kind != Kind::Cursor { 0 } else { self.ledger_relations };
+        let ledger: Vec<_> = self.builder.model.relations.drain(..hidden).collect();
+        let statements = self.builder.statements(kind);
+        self.builder.model.relations.splice(..0, ledger);
+        statements.unwrap_or_default()
+    }
+
+    /// Generates some consecutive statements for `client`, whose kinds satisfy `fits`.
+    fn statements(&mut self, client: &Client, fits: impl Fn(Kind) -> bool) -> Vec<Statement> {
+        let facts = [self.facts(), Vec::from_iter(client.is_tenant.then_some("tenant"))].concat();
+        loop {
+            let statements = match self.builder.rng.below(100) {
+                0..14 => self.templated(Kind::LedgerQuery, &facts),
+                // A policy could hide one side of a transfer.
+                14..34 if !client.is_tenant => self.templated(Kind::Transfer, &facts),
+                34..54 => self.templated(Kind::ReadAndWrite, &facts),
+                54..74 => self.builder.rng.choose(&self.earlier).cloned().unwrap_or_default(),
+                _ => {
+                    let is_drawn = |kind: Kind| {
+                        kind.is_repeatable()
+                            || matches!(kind, Kind::Cursor | Kind::CopyFrom | Kind::CopyTo)
+                    };
+                    let kind = self.builder.pick_kind(|kind| is_drawn(kind) && fits(kind));
+                    let statements = kind.map(|kind| self.generated(kind)).unwrap_or_default();
+                    self.earlier.push(statements.clone());
+                    statements
+                }
+            };
+            if !statements.is_empty() && statements.iter().all(|statement| fits(statement.kind)) {
+                return statements;
+            }
+        }
+    }
+
+    fn transaction(&mut self, client: &Client) -> Transaction {
+        let is_owner = !client.is_tenant && !client.is_read_committed;
+        match self.builder.rng.below(100) {
+            0..4 => return Transaction::Audit,
+            4..6 if is_owner => {
+                return Transaction::Probe(self.templated(Kind::InternalCommit, &[]));
+            }
+            6..22 if is_owner && self.facts().contains(&"maintenance") => {
+                return Transaction::Probe(self.templated(Kind::Maintenance, &[]));
+            }
+            _ => {}
+        }
+        let is_reader =
+            client.is_read_committed && client.is_tenant || self.builder.rng.percent(30);
+        let fits = |kind: Kind| match client.is_read_committed {
+            false => !is_reader || only_reads(kind),
+            true if is_reader => only_reads(kind) && kind != Kind::Cursor,
+            true => kind == Kind::Transfer,
+        };
+        let mut first = self.statements(client, fits);
+        if first.len() == 1 && self.builder.rng.percent(50) {
+            return Transaction::Single(first.remove(0));
+        }
+        let mut steps: Vec<Step> = first.into_iter().map(Step::Statement).collect();
+        for _ in 0..self.builder.rng.between(1, 2) {
+            let mut more: Vec<_> =
+                self.statements(client, fits).into_iter().map(Step::Statement).collect();
+            // At READ COMMITTED, a rollback releases the locks that keep earlier replies current.
+            if !client.is_read_committed && self.builder.sometimes(Kind::Savepoint, 25) {
+                let fails = self.builder.rng.percent(20);
+                more.extend(fails.then(|| Step::Statement(error_statement())));
+                more = vec![Step::Savepoint { steps: more, is_kept: self.builder.rng.percent(60) }];
+            }
+            steps.append(&mut more);
+        }
+        let is_read_only = is_reader && self.builder.sometimes(Kind::ReadOnly, 50);
+        let begin = if is_read_only { "begin read only" } else { "begin" }.to_owned();
+        let ending = if self.builder.rng.percent(10) { Ending::Rollback } else { Ending::Commit };
+        Transaction::Block { begin, steps, ending }
+    }
+}
+
+/// Returns whether the statements of `kind` neither write nor lock rows.
+fn only_reads(kind: Kind) -> bool {
+    kind.group() == Group::Query && kind != Kind::LockingRead
+}
