@@ -111,7 +111,7 @@ fn cosine_in_quadrant(x: f64) -> f64 {
 /// of the original angle are negative.
 fn first_quadrant(x: f64) -> (f64, bool, bool) {
     let x = x % 360.0;
-    let (x, below) = (x.abs(), x < 0.0);
+    let (x, below) = (x.abs(), x.is_sign_negative());
     let (x, beyond) = if x > 180.0 { (360.0 - x, true) } else { (x, false) };
     let (x, obtuse) = if x > 90.0 { (180.0 - x, true) } else { (x, false) };
     (x, below != beyond, obtuse)
@@ -124,7 +124,8 @@ fn signed(value: f64, negative: bool) -> f64 {
 
 fn sind(x: f64) -> f64 {
     let (x, negative, _) = first_quadrant(x);
-    signed(sine_in_quadrant(x), negative)
+    // As in PostgreSQL, only the sine can be negative zero.
+    if negative { -sine_in_quadrant(x) } else { sine_in_quadrant(x) }
 }
 
 fn cosd(x: f64) -> f64 {
@@ -155,7 +156,7 @@ fn asind(x: f64) -> f64 {
     } else {
         90.0 - magnitude.acos() / 0.5f64.acos() * 60.0
     };
-    signed(angle, x < 0.0)
+    angle.copysign(x)
 }
 
 /// Converts the result of an arctangent to degrees, exactly at multiples of 45.
