@@ -195,7 +195,18 @@ impl<'a> Vector<'a> {
         let last = self.entries().flat_map(Entry::positions).map(|at| at.word).max().unwrap_or(0);
         let shifted = other.entries().map(|entry| {
             let mut lexeme = entry.to_lexeme();
-            lexeme.positions.iter_mut().for_each(|at| at.word = (at.word + last).min(POSITION_MAX));
+            // As in PostgreSQL, the first word that reaches the last position keeps it.
+            let mut is_full = last == POSITION_MAX
+                && self
+                    .find(entry.bytes, false)
+                    .flat_map(Entry::positions)
+                    .any(|at| at.word == POSITION_MAX);
+            lexeme.positions.retain_mut(|at| {
+                at.word = (at.word + last).min(POSITION_MAX);
+                let is_kept = !is_full;
+                is_full |= at.word == POSITION_MAX;
+                is_kept
+            });
             lexeme
         });
         build(self.entries().map(Entry::to_lexeme).chain(shifted).collect())
