@@ -467,7 +467,12 @@ impl RoutineContext<'_> {
         }
         if table.constraints.triggers.iter().any(|trigger| trigger.oid == deferred.trigger.oid) {
             basalt_runtime::sometimes!("routine: a deferred trigger fires");
-            self.call_trigger(&deferred.call())?;
+            let mut call = deferred.call();
+            // The table or its columns may have been renamed since the row was written.
+            if table.version != deferred.table.version {
+                (call.table, call.row_type) = (table, table.row_type());
+            }
+            self.call_trigger(&call)?;
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ use basalt_session::{Call, LockWait, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{IndexDef, TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
@@ -674,7 +675,7 @@ impl State {
 }
 
 /// Fails with SQLSTATE 55006 if `prepared` changes one of `tables` while that table has pending
-/// trigger events. Changes to its triggers are allowed.
+/// trigger events, unless the change [keeps them valid](keeps_trigger_events).
 fn check_no_pending_triggers(
     transaction: &Transaction,
     prepared: &Prepared,
@@ -683,13 +684,32 @@ fn check_no_pending_triggers(
     let Plan::Ddl(Ddl { tag, request, .. }, _) = &prepared.plan else { return Ok(()) };
     let deferred = transaction.deferred_triggers.borrow();
     match deferred.pending_tables().find_map(|pending| tables.get(&pending.id)) {
-        Some(table) if !matches!(request, Some(DdlRequest::Trigger { .. })) => {
+        Some(table) if !request.as_ref().is_some_and(keeps_trigger_events) => {
             let tag = tag.replace("TRUNCATE TABLE", "TRUNCATE");
             let message =
                 format!("cannot {tag} \"{}\" because it has pending trigger events", table.name);
             Err(SqlError::new(SqlState::ObjectInUse, message))
         }
         _ => Ok(()),
+    }
+}
+
+/// Returns whether `request` changes neither the rows of a table nor their layout, so that
+/// PostgreSQL allows it while trigger events are pending.
+fn keeps_trigger_events(request: &DdlRequest) -> bool {
+    use TableAlteration::{RenameColumn, RenameConstraint, RenameTo, SetSchema};
+    match request {
+        DdlRequest::Trigger { .. }
+        | DdlRequest::Policy { .. }
+        | DdlRequest::Comment(_)
+        | DdlRequest::RenameIndex { .. }
+        | DdlRequest::SetIndexParameters { .. } => true,
+        DdlRequest::Drop(request) => request.kind == ObjectKind::Index,
+        DdlRequest::AlterTable(request) => matches!(
+            request.alterations.as_slice(),
+            [RenameTo(_) | RenameColumn { .. } | RenameConstraint { .. } | SetSchema(_)]
+        ),
+        _ => false,
     }
 }
 
