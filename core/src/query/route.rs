@@ -157,6 +157,19 @@ pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>)
         && !stays_in_home()
 }
 
+/// Returns whether the transaction of `statement` keeps the snapshot of its first query on one
+/// leader, which also has all tables of `statement`.
+pub fn keeps_snapshot_on_one_leader(replicas: &Replicas, statement: &Statement<'_>) -> bool {
+    let Some(transaction) = statement.context.transaction.as_deref() else { return false };
+    let owner = || {
+        let database = statement.context.database;
+        replicas.sole_owner(database).or_else(|| home_owner_for(replicas, statement))
+    };
+    transaction.keeps_first_snapshot()
+        && transaction.has_read()
+        && owner().is_some_and(|owner| transaction.involves_only(owner))
+}
+
 /// Returns the replica set that owns the whole home in which `statement` has all its tables and
 /// sequences. Its database may also have other tables.
 pub fn home_owner_for(replicas: &Replicas, statement: &Statement<'_>) -> Option<GroupId> {

@@ -833,6 +833,22 @@ fn transaction_that_only_reads_takes_its_snapshot_at_any_first_query() {
 }
 
 #[test]
+fn query_that_needs_its_connection_reads_the_first_snapshot() {
+    for mode in ["isolation level repeatable read, read only", "read only"] {
+        for first in ["select 1 => 1", "select sum(v) from t => 60"] {
+            run_local_and_forwarded(&format!(
+                "a: begin {mode} => BEGIN
+                 a: {first}
+                 b: update t set v = v + 1 => UPDATE 3
+                 a: select sum(v) from t where current_query() <> '' => 60
+                 a: select sum(v) from t => 60
+                 a: commit => COMMIT"
+            ));
+        }
+    }
+}
+
+#[test]
 fn cursor_at_read_committed_never_sees_commits_after_its_declare() {
     let cases = [
         ("total()", "60"),

@@ -34,7 +34,7 @@ use super::{deferred_fk, direct_load, stages};
 use crate::fiber::FiberConfig;
 use crate::message::WaitingSession;
 use crate::query::local::streaming::closed_outcome;
-use crate::query::route::{may_take_snapshot, predicted_groups};
+use crate::query::route::{keeps_snapshot_on_one_leader, may_take_snapshot, predicted_groups};
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::{Statement, is_read_only};
 use crate::state::{InstanceHandle, State};
@@ -225,6 +225,9 @@ async fn run_in_transaction(
     let is_report = statement.context.settings.borrow().read_only()
         || statement.prepared.access.is_page
         || is_paged(statement, rows);
+    // A new snapshot would show commits that followed the transaction's first query.
+    let needs_snapshot =
+        is_report && !keeps_snapshot_on_one_leader(&instance.borrow().replicas, &statement);
     let shared_kind = shared_snapshot::kind_for(statement.context).filter(|_| may_start_over);
     loop {
         let result = if let Some(kind) = shared_kind {
@@ -232,7 +235,7 @@ async fn run_in_transaction(
                 Ok(()) => run_once(instance, statement, transaction, interrupt, rows).await,
                 Err(error) => Err(error),
             }
-        } else if may_take_snapshot && (is_report || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
+        } else if may_take_snapshot && (needs_snapshot || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
             let all = Vec::new();
             boxed(|| run_on_global_snapshot(instance, statement, transaction, interrupt, all, rows))
                 .await
