@@ -37,7 +37,6 @@ fn grammars() -> Grammars {
         total: Grammar::total(),
         aggregates: Grammar::aggregates(),
         window: Grammar::window(),
-        catalog: Grammar::default(),
     }
 }
 

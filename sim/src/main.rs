@@ -178,6 +178,9 @@ struct SqlOptions {
     /// Enable the canary (planted bug) with this name. May be repeated.
     #[arg(long)]
     canary: Vec<String>,
+    /// Number of calls of PostgreSQL's functions and operators with boundary values, per seed.
+    #[arg(long, default_value_t = 100, requires = "postgres")]
+    calls: usize,
     /// Maximum number of runs for shrinking the first mismatch of each kind.
     #[arg(long, default_value_t = 200)]
     shrink_runs: usize,
@@ -343,18 +346,23 @@ fn compare_programs(options: &SqlOptions) -> Result<u8, String> {
     };
     // A worker thread has the stack size that an instance needs.
     let mut summaries = map_in_parallel(std::iter::once(from..to), 1, |seeds| {
-        let mut summary = Summary::default();
+        let (mut summary, functions) = (Summary::default(), servers.common_functions()?);
         for seed in seeds {
-            servers.explore(Case::new(seed, &omitted), |case, outcome| {
+            let mut case = Case::new(seed, &omitted);
+            if let Some(functions) = functions.as_ref().filter(|_| !omitted.contains(&Kind::Scalar))
+            {
+                case = case.with_calls(functions, options.calls);
+            }
+            servers.explore(case, |case, outcome| {
                 for mismatch in summary.add(seed, outcome) {
                     let shrunk = servers.shrink(case, mismatch, options.shrink_runs);
                     print_line!("-- seed {seed}: {}\n{}", shrunk.symptom, shrunk.script);
                 }
             });
         }
-        summary
+        Ok::<_, String>(summary)
     });
-    let summary = summaries.remove(0);
+    let summary = summaries.remove(0)?;
     if options.thorough {
         print_line!("{}", summary.gaps().join("\n"));
     }

@@ -6,11 +6,14 @@ import subprocess
 
 import pytest
 
-from tests.differential import places, schema_changes
+from tests.differential import places
 from tests.differential.sessions import TOPOLOGIES, basalt_urls, postgres_url
 from tests.harness.paths import simulator_binary
 
 pytestmark = pytest.mark.needs("initdb", "psql")
+
+# The number of calls of functions with boundary values in each program.
+CALLS = 100
 
 
 def in_full(*values):
@@ -26,12 +29,13 @@ def postgres():
 def compare_programs(postgres, first_seed, count):
     seeds = f"{first_seed}..{first_seed + count}"
     command = [simulator_binary(), "sql", "--seeds", seeds, "--postgres", postgres]
+    command += ["--calls", str(CALLS)]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     totals = re.search(r"statements (\d+), of which failed (\d+)", result.stdout)
     statements, failed = map(int, totals.groups())
     # An accepted difference can end a program, and a statement that fails tests little.
-    assert statements > 200 * count and failed < 0.15 * statements, result.stdout
+    assert statements > (200 + CALLS) * count and failed < 0.15 * statements, result.stdout
 
 
 def test_programs_have_the_results_of_postgresql(postgres):
@@ -51,14 +55,3 @@ def test_each_expression_works_in_each_place(postgres, topology, shares):
         differences, counts = places.compare(postgres, urls, places.combinations((1, shares)))
     assert not differences, "\n".join(differences)
     assert counts["succeeded"] > counts.total() * 0.7
-
-
-@pytest.mark.parametrize(
-    ("topology", "executions"), [("home", 2000), in_full("home", 20_000), in_full("three", 20_000)]
-)
-def test_cached_statements_follow_schema_changes(postgres, topology, executions):
-    with basalt_urls(topology) as urls:
-        differences, counts = schema_changes.compare(postgres, urls, executions)
-    assert not differences, "\n".join(differences)
-    assert counts["successful executions"] > executions * 0.8
-    assert counts["schema changes"] > 10 * counts["refused schema changes"]

@@ -1,30 +1,26 @@
-"""Runs random statements on PostgreSQL 15 and Basalt, and prints a script for each difference.
+"""Compares generated programs on PostgreSQL 15 and on a real cluster of Basalt.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.differential.run [--queries 1000000] [--seed 1] [--only query]
+    cargo build --release -p basalt-sim
+    tests/python -m tests.differential.run --seeds 0..100 [--replica-sets 3] [--move-buckets]
 
-Starts PostgreSQL and a Basalt cluster of three replica sets, or as many as --replica-sets says.
-With --move-buckets, a further replica set keeps joining and leaving, so that buckets move all the
-time. All other options are passed to the basalt-differential crate, which fails on any unexplained
-difference in rows, column names, types or SQLSTATEs. Needs postgres, initdb and psql on PATH.
+Starts both servers, and passes all other options to `basalt-sim sql`, which prints a script for
+each kind of mismatch. With --move-buckets, a further replica set keeps joining and leaving, so that
+buckets move all the time. Needs postgres, initdb and psql on PATH.
 """
 
 import argparse
 import itertools
-import os
 import subprocess
 import sys
-import tempfile
 import time
 
 from tests.bench.servers import BINARY
-from tests.harness.cluster import Cluster, Node
-from tests.harness.paths import ROOT
-from tests.harness.postgres import Postgres
+from tests.differential.sessions import in_memory, postgres_url
+from tests.harness.cluster import USER, Cluster, Node
+from tests.harness.paths import simulator_binary
 from tests.harness.process import run
 
-PASSWORD = "Admin-pass1"
-MEMORY_DIRECTORY = "/dev/shm"
 BUCKETS_PER_MOVE = 10
 SHARES = """
     SELECT string_agg(buckets::text, ' ') FROM (
@@ -76,20 +72,18 @@ def main():
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--replica-sets", type=int, default=3)
     parser.add_argument("--move-buckets", action="store_true")
+    parser.add_argument("--placement", choices=["sharded", "home"])
     options, others = parser.parse_known_args()
-    # Statements run one at a time, so syncing a real disk would take most of the time.
-    if "TMPDIR" not in os.environ and os.path.isdir(MEMORY_DIRECTORY):
-        tempfile.tempdir = MEMORY_DIRECTORY
-    cluster = Cluster(options.replica_sets, factor=1, binary=BINARY)
-    # Basalt sorts text by code point, so PostgreSQL needs the same collation.
-    with Postgres(locale="C.UTF-8") as postgres, cluster:
+    cluster = in_memory(
+        lambda: Cluster(options.replica_sets, factor=1, binary=BINARY, placement=options.placement)
+    )
+    with postgres_url() as postgres, cluster:
         wait_until_balanced(cluster)
-        # The tester creates schemas and roles, so it needs a superuser.
-        cluster.live().admin(f"ALTER USER admin WITH PASSWORD '{PASSWORD}';\n")
-        basalt = f"postgresql://admin:{PASSWORD}@127.0.0.1:{cluster.live().pg}/basalt"
-        cargo = ["cargo", "run", "--quiet", "--release", "-p", "basalt-differential", "--"]
-        servers = ["--postgres", postgres.url(), "--basalt", basalt]
-        with subprocess.Popen([*cargo, *servers, *others], cwd=ROOT) as tester:
+        # Programs create schemas and roles.
+        cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
+        instances = ",".join(node.url() for node in cluster.nodes)
+        servers = ["--postgres", postgres, "--instances", instances]
+        with subprocess.Popen([simulator_binary(), "sql", *servers, *others]) as tester:
             if options.move_buckets:
                 move_buckets(cluster, tester)
             return tester.wait()

@@ -88,14 +88,6 @@ class Session:
         assert outcome.sqlstate is None, f"{outcome}\n{script}"
         return outcome.rows
 
-    def prepare(self, name, text):
-        return Outcome.of(self._connection.prepare(name.encode(), text.encode()))
-
-    def execute(self, name, values):
-        """Executes a prepared statement with `values` in text format. None is NULL."""
-        encoded = [None if value is None else value.encode() for value in values]
-        return Outcome.of(self._connection.exec_prepared(name.encode(), encoded))
-
 
 def in_memory(create):
     """Returns the server that `create` makes, with its files in memory unless `TMPDIR` is set.

@@ -29,9 +29,6 @@ pub struct Grammars {
     pub total: Grammar,
     pub aggregates: Grammar,
     pub window: Grammar,
-    /// Every function, operator and cast from PostgreSQL's catalog. Used only for expressions that
-    /// are evaluated once.
-    pub catalog: Grammar,
 }
 
 /// A column that expressions can reference.
@@ -113,8 +110,6 @@ pub struct Generator<'a> {
     pub ctes: Vec<Source>,
     /// Whether a window function is allowed at the current position.
     pub allows_window: bool,
-    /// Whether to use boundary values and functions from the full catalog grammar.
-    pub is_edge: bool,
     /// Whether the next `SELECT` is the top-level statement.
     pub is_outermost: bool,
     /// Whether the statement is part of a program, whose later statements read the values that it
@@ -141,7 +136,6 @@ impl<'a> Generator<'a> {
             scopes,
             ctes,
             allows_window: false,
-            is_edge: false,
             is_outermost: false,
             is_stateful: false,
             prefers_derived_items: false,
@@ -181,7 +175,7 @@ impl<'a> Generator<'a> {
         let inner = match self.rng.below(100) {
             _ if depth == 0 => self.leaf(ty),
             0..25 => self.leaf(ty),
-            25..33 if !self.is_edge => self.subquery_value(ty, depth - 1),
+            25..33 => self.subquery_value(ty, depth - 1),
             33..45 if self.allows_window => self.window_call(ty, depth - 1),
             45..49 if self.calls_routines => {
                 tree!["same((", self.value(ty, depth - 1), format!(")::{ty})")]
@@ -200,19 +194,12 @@ impl<'a> Generator<'a> {
     }
 
     fn rule_value(&mut self, ty: Type, depth: usize) -> Tree {
-        let grammars = self.grammars;
-        let of_catalog = self.is_edge && self.rng.percent(80);
-        let mut rules = if of_catalog { &grammars.catalog } else { &grammars.total }.rules(ty);
-        if rules.is_empty() {
-            rules = grammars.total.rules(ty);
-        }
+        let rules = self.grammars.total.rules(ty);
         if rules.is_empty() {
             return self.leaf(ty);
         }
         let rule = self.rng.pick(rules);
-        let parts = self.fill(rule, depth);
-        // Occasionally omit the parentheses, to test that the servers agree on operator precedence.
-        if self.is_edge && self.rng.percent(10) { parts } else { tree!["(", parts, ")"] }
+        tree!["(", self.fill(rule, depth), ")"]
     }
 
     /// Generates SQL from the template `rule`, replacing each value placeholder with a random
@@ -263,7 +250,7 @@ impl<'a> Generator<'a> {
         if !fitting.is_empty() && self.rng.percent(80) {
             return self.rng.pick(&fitting).clone().into();
         }
-        types::constant(ty, self.is_edge, &mut self.rng).into()
+        types::constant(ty, false, &mut self.rng).into()
     }
 
     /// Generates a value of type `ty` from the whole row of a `FROM` item, or returns `None` if

@@ -179,6 +179,11 @@ impl Grammar {
         self.0.get(ty).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns all rules.
+    pub fn all_rules(&self) -> impl Iterator<Item = &Rule> {
+        self.0.values().flatten()
+    }
+
     /// Removes the rules that put a `numeric` into a JSON value, where `2` and `2.00` are equal but
     /// print differently.
     pub fn without_json_numerics(mut self) -> Grammar {
@@ -246,8 +251,8 @@ impl Grammar {
     }
 }
 
-/// A catalog query that returns the name, result type and text of each rule. Rules with unsupported
-/// argument types are dropped afterward.
+/// A catalog query that returns the name, result type and text of a rule for each built-in object.
+/// Rules with unsupported argument types are dropped afterward.
 const CATALOG: &str = r"
 with t as (
   select t.oid, case when e.oid is not null and t.typcategory = 'A' then e.typname || '[]' else t.typname end as name
@@ -258,7 +263,8 @@ with t as (
     select coalesce(string_agg(case when n = pronargs and provariadic not in (0, 2276) then 'variadic ' else '' end || '{' || t.name || '}', ', '
       order by n), '') as args, string_agg('v' || n, ', ' order by n) as names
     from unnest(proargtypes) with ordinality a(ty, n) join t on t.oid = ty) a
-  where provolatile <> 'v' and not proretset and proname !~ '(send|recv)$' 
+  where p.oid < 16384 and provolatile <> 'v' and not proretset and proname !~ '(send|recv)$'
+    and (proname, pronargs) <> ('age', 1)
 )
 select proname, result, quote_ident(proname) || '(' || args || ')' from f where prokind = 'f' and oid in ($known)
 union all
@@ -267,12 +273,13 @@ from f join pg_aggregate on aggfnoid = f.oid where aggkind = 'n' and names is no
 union all
 select oprname, r.name, '{' || a.name || '} ' || oprname || ' {' || b.name || '}'
 from pg_operator join t r on r.oid = oprresult join t a on a.oid = oprleft join t b on b.oid = oprright
+where pg_operator.oid < 16384
 union all
 select oprname, r.name, oprname || ' {' || b.name || '}'
-from pg_operator join t r on r.oid = oprresult join t b on b.oid = oprright where oprleft = 0
+from pg_operator join t r on r.oid = oprresult join t b on b.oid = oprright where oprleft = 0 and pg_operator.oid < 16384
 union all
 select 'cast', b.name, '{' || a.name || '}::' || b.name from pg_cast join t a on a.oid = castsource join t b on b.oid = casttarget
-where a.name <> b.name
+where a.name <> b.name and pg_cast.oid < 16384
 order by 1, 2, 3";
 
 /// Splits a rule's text at its placeholders. Other text in braces is kept as a literal.

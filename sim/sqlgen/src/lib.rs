@@ -1,5 +1,4 @@
-//! A deterministic generator of SQL, shared by the simulator, the fuzzers and the differential
-//! tester.
+//! A deterministic generator of SQL, shared by the simulator and the fuzzers.
 //!
 //! The generator does not predict results. Its users run the same SQL on two databases and compare
 //! the replies, so it only has to produce statements whose results SQL defines completely.

@@ -1,7 +1,7 @@
 //! The description of a table for the generators of statements, and the types that it may use.
 
 use crate::expression::{Column, Generator, Source};
-use crate::types::{self, TYPES, Type, TypeInfo};
+use crate::types::{self, Type};
 
 #[derive(Clone, Debug)]
 pub struct TableColumn {
@@ -28,8 +28,6 @@ pub struct Table {
 pub const COLD_ENGINE: &str = " using vinyl";
 /// The largest key that a program inserts. It bounds the size of the tables.
 pub const STATEFUL_ID_MAX: usize = 48;
-/// The number of rows in the `edge` table.
-pub const EDGE_ROWS: usize = 36;
 
 /// Statements that install the extensions in use for all schemas. Each is safe to repeat.
 pub const EXTENSIONS: [&str; 3] = [
@@ -37,6 +35,9 @@ pub const EXTENSIONS: [&str; 3] = [
     "create extension if not exists hstore schema pg_catalog",
     "create extension if not exists pg_trgm schema pg_catalog",
 ];
+
+/// The name of the domain that [`PRELUDE`] creates.
+pub const DOMAIN: &str = "small_number";
 
 /// Statements that create the types and collations in use. They run once at startup.
 pub const PRELUDE: [&str; 4] = [
@@ -69,6 +70,10 @@ impl Table {
             0 if column.name != "id" => "default".into(),
             1 | 2 if column.name != "id" => "null".into(),
             3..12 if generator.parameter == Some(column.ty) => "$1".into(),
+            // Few negative keys are taken, even in a large table.
+            12..17 if column.name == "id" && generator.is_stateful => {
+                format!("-{}", generator.rng.between(1, id_max))
+            }
             _ if column.name == "id" => (generator.rng.below(id_max) + 1).to_string(),
             _ => types::constant(column.ty, false, &mut generator.rng),
         };
@@ -86,27 +91,4 @@ pub fn without_distribution(text: &str) -> String {
         text.replace_range(start..start + length, "");
     }
     text
-}
-
-/// Returns the `edge` table, which has a column of each type and is filled with boundary values.
-pub fn edge() -> Table {
-    let mut columns = vec![TableColumn { name: "id".into(), ty: "int4" }];
-    columns.extend(
-        TYPES
-            .iter()
-            .enumerate()
-            .map(|(at, row)| TableColumn { name: format!("c{}", at + 2), ty: row.name }),
-    );
-    let declared: Vec<String> =
-        columns[1..].iter().map(|column| format!("{} {}", column.name, column.ty)).collect();
-    let row = |id: usize| {
-        let value =
-            |row: &TypeInfo| format!("'{}'", row.edge[id % row.edge.len()].replace('\'', "''"));
-        let values: Vec<String> = TYPES.iter().map(value).collect();
-        format!("insert into edge values ({id}, {})", values.join(", "))
-    };
-    let mut definition =
-        vec![format!("create table edge (id int4 primary key, {})", declared.join(", "))];
-    definition.extend((0..EDGE_ROWS).map(row));
-    Table { name: "edge".into(), columns, has_key: true, definition, ..Table::default() }
 }

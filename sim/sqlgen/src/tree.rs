@@ -98,29 +98,6 @@ impl Tree {
         }
     }
 
-    /// Returns all expression nodes in pre-order, including this node if it is one.
-    pub fn values(&self) -> Vec<&Tree> {
-        let Tree::Node(role, parts) = self else { return Vec::new() };
-        let own = matches!(role, Role::Value(_)).then_some(self);
-        own.into_iter().chain(parts.iter().flat_map(Tree::values)).collect()
-    }
-
-    /// Returns a NULL literal of the node's type, or `None` if the node is not an expression.
-    pub fn null(&self) -> Option<String> {
-        let Tree::Node(Role::Value(ty), _) = self else { return None };
-        Some(format!("null::{ty}"))
-    }
-
-    /// Returns a copy of this tree in which each node listed in `texts` is replaced by the SQL text
-    /// paired with it. Nodes are compared by address.
-    pub fn replaced(&self, texts: &[(&Tree, String)]) -> Tree {
-        if let Some((_, text)) = texts.iter().find(|(part, _)| std::ptr::eq(*part, self)) {
-            return text.clone().into();
-        }
-        let Tree::Node(role, parts) = self else { return self.clone() };
-        Tree::Node(*role, parts.iter().map(|part| part.replaced(texts)).collect())
-    }
-
     /// Returns simplification number `number` of this statement, for minimizing a failing test
     /// case. Each simplification changes one node, and outer nodes come first. If there are too
     /// few, subtracts their count from `number` and returns `None`.

@@ -9,7 +9,7 @@ pub fn reason(results: &[String; 2], source: &str) -> Option<&'static str> {
     }
     let matches = |rule: &str| {
         let texts = [results[0].as_str(), results[1].as_str(), source];
-        let mut patterns = rule.split('|').zip(texts);
+        let mut patterns = rule.splitn(3, '|').zip(texts);
         patterns.all(|(pattern, text)| pattern.split('*').all(|part| text.contains(part.trim())))
     };
     include_str!("accepted.txt").split("\n\n").skip(1).find_map(|entry| {

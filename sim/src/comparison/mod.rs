@@ -22,13 +22,16 @@ use std::fmt::Write;
 
 use arbitrary::{Arbitrary, Unstructured};
 use basalt_core::runtime::probe::{self, Canary};
+use basalt_sqlgen::grammar::Grammar;
 use basalt_sqlgen::program::audit::{self, Audience};
 use basalt_sqlgen::program::{
     self, Comparison, Difference, Group, Kind, Namespace, Program, Purpose, Reply, Request,
     Requests, Transaction, words,
 };
 use basalt_sqlgen::rng::SeededRng;
+use basalt_sqlgen::schema::PRELUDE;
 
+use crate::oracle::postgres::Postgres;
 use crate::run::catch_panic;
 use server::{Deployment, Remote, Server, Simulated};
 pub use summary::Summary;
@@ -53,6 +56,15 @@ impl Case {
     /// Generates the case of `seed`, without statements of the `omitted` kinds.
     pub fn new(seed: u64, omitted: &BTreeSet<Kind>) -> Case {
         Case { seed, ..Case::generate(SeededRng::new(seed, 0), omitted) }
+    }
+
+    /// Adds `count` calls of the rules of `grammar` with boundary values. They come first, so that
+    /// they run even if the program ends early.
+    pub fn with_calls(mut self, grammar: &Grammar, count: usize) -> Case {
+        let calls = program::boundary_calls(grammar, count, &mut SeededRng::new(self.seed, 2));
+        let after_types = PRELUDE.len()..PRELUDE.len();
+        self.program.transactions.splice(after_types, calls.into_iter().map(Transaction::Single));
+        self
     }
 
     /// Returns the command that repeats this case.
@@ -128,6 +140,27 @@ pub struct Servers {
 }
 
 impl Servers {
+    /// Returns the rules for PostgreSQL's operators, casts and aggregates, and for its functions
+    /// that Basalt has too. Returns `None` without PostgreSQL. Fails if a server does not reply.
+    pub fn common_functions(&self) -> Result<Option<Grammar>, String> {
+        let Some(postgres) = &self.postgres else { return Ok(None) };
+        let rows = |reply: Reply| -> Vec<Vec<String>> {
+            let rows = reply.results.into_iter().flat_map(|result| result.rows);
+            rows.map(|row| row.into_iter().flatten().collect()).collect()
+        };
+        let namespace = Namespace::numbered(0);
+        let list = namespace.request("select oid from pg_proc");
+        let known = match self.instances.first() {
+            Some(url) => Postgres::open(url)?.run(&list)?,
+            None => {
+                let deployment = Deployment::generate(&mut SeededRng::new(0, 0));
+                Simulated::start(&deployment.reference())?.require(&list)?
+            }
+        };
+        let query = namespace.request(&Grammar::catalog_query(&rows(known).concat()));
+        Ok(Some(Grammar::from_catalog(&rows(Postgres::open(postgres)?.run(&query)?))))
+    }
+
     /// Compares `case`, and passes it to `report` with its outcome. If a mismatch ends the
     /// comparison, repeats that without its transaction, so that a frequent bug does not hide the
     /// others.
@@ -202,6 +235,9 @@ impl Servers {
                 Ok(Reply { error: Some(error), .. }) => {
                     format!("{} {}", error.sqlstate, error.message)
                 }
+                Ok(reply) if expected.error.is_some() && reply.to_string().ends_with(" 0") => {
+                    "success without rows".to_owned()
+                }
                 Ok(_) => format!("success ({})", difference.aspect),
                 Err(problem) => format!("no reply: {problem}"),
             };
@@ -218,7 +254,7 @@ impl Servers {
                 );
                 let [first, second] = &results;
                 let symptom = summary::shape(&match request.purpose {
-                    Purpose::Statement(kind) if first == second => {
+                    Purpose::Statement(kind) if first == second && kind != Kind::Scalar => {
                         format!("{first} of {}", kind.name())
                     }
                     _ if first == second => format!("{first} of {:.40}", request.text),
@@ -254,8 +290,13 @@ impl Servers {
                         && error.message.ends_with(" is not supported")
             })
         };
+        // A scalar expression has only one possible error.
+        let is_other_error = |reply: &Reply| {
+            request.purpose == Purpose::Statement(Kind::Scalar)
+                && reply.sqlstate() != expected.sqlstate()
+        };
         match actual {
-            Ok(actual) if !is_suspect(actual) => {
+            Ok(actual) if !is_suspect(actual) && !is_other_error(actual) => {
                 // Nothing interrupts this client, so its sequences have no gaps.
                 let is_sequence = request.comparison == Comparison::SequenceValue;
                 let rule = if is_sequence { Comparison::Unordered } else { request.comparison };

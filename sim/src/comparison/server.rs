@@ -105,7 +105,7 @@ impl Deployment {
         let sizes = [8 << rng.below(4), rng.between(2, 16), rng.between(2, 16)];
         Deployment {
             instances: *rng.pick(&[1, 2, 2, 3, 3]),
-            has_home: rng.percent(35),
+            has_home: rng.percent(50),
             sizes: rng.percent(60).then_some(sizes),
             spills: rng.percent(40),
             uses_extended_protocol: rng.percent(50),

@@ -144,6 +144,7 @@ fn decode_result(result: client::ResultSet) -> Option<ResultSet> {
     let row = |row: &Vec<Option<Bytes>>| row.iter().map(|value| value.as_ref().map(text)).collect();
     Some(ResultSet {
         rows: result.rows.iter().map(row).chain(lines).collect(),
+        modifiers: result.columns.iter().map(|column| column.typmod).collect(),
         columns: result.columns.into_iter().map(|column| (column.name, column.type_oid)).collect(),
         tag,
     })

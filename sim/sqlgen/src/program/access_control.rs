@@ -92,16 +92,13 @@ impl Builder {
             _ => ("set session authorization", "reset session authorization"),
         };
         let allows_ddl = kind != Kind::SetLocalRole || self.allows(Kind::DdlInTransaction);
-        let fits = |kind: Kind| {
-            kind.is_repeatable()
-                || KINDS_UNDER_ROLE.contains(&kind) && (allows_ddl || !kind.is_ddl())
-        };
-        self.pick_relation(|table| table.properties.contains(&Kind::Policy));
+        let fits = |kind: Kind| KINDS_UNDER_ROLE.contains(&kind) && (allows_ddl || !kind.is_ddl());
         self.is_under_role = true;
         let mut statements = vec![Statement::new(kind, format!("{set} {role}"))];
         for _ in 0..self.rng.between(2, 6) {
-            let work = self.pick_kind(fits).and_then(|kind| self.statements(kind));
-            statements.extend(work.into_iter().flatten());
+            self.pick_relation(|table| table.properties.contains(&Kind::Policy));
+            let work = if self.rng.percent(25) { self.pick_kind(fits) } else { self.pick_form() };
+            statements.extend(work.and_then(|kind| self.statements(kind)).into_iter().flatten());
         }
         self.is_under_role = false;
         statements.push(Statement::new(kind, reset));

@@ -26,7 +26,6 @@ static GRAMMARS: LazyLock<Grammars> = LazyLock::new(|| Grammars {
     total: Grammar::total().without_json_numerics(),
     aggregates: Grammar::aggregates().without_json_numerics(),
     window: Grammar::window(),
-    catalog: Grammar::default(),
 });
 
 const IMMEDIATE: &str = "set constraints all immediate";
@@ -36,8 +35,9 @@ const SAVEPOINT_DEPTH_MAX: usize = 2;
 const KIND_ATTEMPTS: usize = 20;
 /// The percentage of programs that use cold tables.
 const COLD_PROGRAMS_PERCENT: usize = 40;
-/// The percentage of new tables that get each of the properties that are kinds of DDL.
-const PROPERTY_PERCENT: usize = 16;
+/// The percentages of the properties that a new table gets, among those that are kinds of DDL. Fast
+/// paths need a table with few properties, and interactions need one with many.
+const PROPERTY_PERCENTS: [usize; 4] = [4, 12, 24, 48];
 
 /// Generates a program with about `length` transactions and none of the `omitted` kinds. The
 /// statements that create the first types, routines and tables cannot be omitted.
@@ -158,7 +158,7 @@ impl Builder {
         for _ in 0..self.rng.between(2, 3) {
             statements.extend(self.create_table());
         }
-        for kind in [Kind::Sequence, Kind::CreateRole, Kind::Grant, Kind::Grant] {
+        for kind in [Kind::Sequence, Kind::Function, Kind::CreateRole, Kind::Grant, Kind::Grant] {
             if self.allows(kind) {
                 statements.extend(self.statements(kind).into_iter().flatten());
             }
@@ -181,9 +181,12 @@ impl Builder {
             let Some(kind) = self.pick_kind(|kind| kind.placement() != Placement::InBlock) else {
                 return;
             };
-            let Some(statements) = self.statements(kind) else { continue };
+            let Some(mut statements) = self.statements(kind) else { continue };
             if is_probe(kind) {
                 return self.push(Transaction::Probe(statements), 0);
+            }
+            if kind.is_ddl() {
+                self.choose_client(&mut statements);
             }
             let audit_chance = if kind.is_ddl() && kind.may_fail() { 20 } else { 2 };
             let is_repeated = kind.is_ddl() && self.sometimes(Kind::Repeat, 50);
@@ -272,6 +275,11 @@ impl Builder {
             last.context.push(Kind::SecondClient);
             statements.push(last);
         }
+        // Unlike PostgreSQL, Basalt locks the values that an exclusion constraint makes it skip.
+        statements.retain(|statement| {
+            !statement.context.contains(&Kind::Exclusion)
+                || !statement.text.contains(" on conflict ")
+        });
         if !is_reader && self.model.has_deferred_keys {
             // Basalt locks the parent of a deferred foreign key at once, and PostgreSQL at the
             // check.
@@ -380,6 +388,12 @@ impl Builder {
         fitting().find_map(reaches_drawn)
     }
 
+    /// Picks a [repeatable](Kind::is_repeatable) kind without regard to the weights, with which the
+    /// rare kinds would seldom meet a rare path of execution.
+    pub fn pick_form(&mut self) -> Option<Kind> {
+        self.rng.choose(self.weights.keys().copied().filter(|kind| kind.is_repeatable()))
+    }
+
     /// Generates a statement of `kind` and any that must accompany it, and updates the model.
     /// Returns `None` if the model lacks the objects that the statement needs.
     pub fn statements(&mut self, kind: Kind) -> Option<Vec<Statement>> {
@@ -410,8 +424,10 @@ impl Builder {
     pub fn surroundings(&mut self, name: &str) -> Vec<Statement> {
         let mut statements = Vec::new();
         (self.focus, self.is_focus_fixed) = (Some(name.to_owned()), true);
+        let chance = *self.rng.pick(&PROPERTY_PERCENTS);
         for kind in Kind::PROPERTIES.iter().filter(|kind| kind.is_ddl()) {
-            if self.sometimes(*kind, PROPERTY_PERCENT) {
+            // A policy affects only the few statements that run under a role.
+            if self.sometimes(*kind, if *kind == Kind::Policy { 45 } else { chance }) {
                 statements.extend(self.statements(*kind).into_iter().flatten());
             }
         }
@@ -422,7 +438,13 @@ impl Builder {
     /// Returns the properties that affect a statement on the first relation that `text` names.
     pub fn properties_in(&self, text: &str) -> Vec<Kind> {
         let relation = words(text).find_map(|word| self.model.relation_named(word));
-        let properties = relation.into_iter().flat_map(|relation| &relation.properties).copied();
+        // The table of a view may have got properties after the view was created.
+        let view = relation.filter(|relation| relation.is_updatable_view);
+        let table = view.and_then(|view| {
+            self.model.relations.iter().find(|table| view.uses.contains(&table.name))
+        });
+        let properties =
+            table.or(relation).into_iter().flat_map(|table| &table.properties).copied();
         properties.filter(|kind| *kind != Kind::Policy || self.is_under_role).collect()
     }
 

@@ -102,6 +102,7 @@ kinds! {
     FailingExpression "failing-expression" Query Anywhere 5 Risky "100 / ";
     RoutineQuery "routine-query" Query Anywhere 6 Safe "total(";
     WholeRows "whole-rows" Query Anywhere 16 Safe ".*";
+    Scalar "scalar" Query Alone 12 Risky "/* scalar */";
     LockProbe "lock-probe" Query Part 1 Safe " skip locked";
     Error "error" Query Part 1 Risky "select 1 / 0";
 
@@ -184,7 +185,7 @@ kinds! {
     Schema "schema" Ddl Anywhere 3 Safe "drop schema ";
     Sequence "sequence" Ddl Anywhere 3 Safe "alter sequence ";
     Function "function" Ddl Anywhere 4 Safe "create or replace function ";
-    InRoutine "in-routine" Ddl Alone 40 Risky "create function routine";
+    InRoutine "in-routine" Ddl Alone 45 Risky "create function routine";
     Comment "comment" Ddl Anywhere 2 Safe "comment on ";
 
     CreateRole "create-role" Access Anywhere 2 Safe "create role ";
@@ -206,13 +207,13 @@ kinds! {
     SetLocal "set-local" Session InBlock 5 Safe "set local timezone ";
     SetConstraints "set-constraints" Session InBlock 3 Risky "set constraints all deferred";
     LockTable "lock-table" Session InBlock 2 Safe "lock table ";
-    Prepare "prepare" Session Alone 30 Safe "prepare plan";
+    Prepare "prepare" Session Alone 55 Safe "prepare plan";
     Repeat "repeat" Session Anywhere 40 Risky "";
     TemporaryTable "temporary-table" Session Alone 2 Safe "create temporary table ";
 
     Nextval "nextval" SideEffect Alone 3 Safe "count(nextval(";
     Setval "setval" SideEffect Alone 3 Safe "count(setval(";
-    Lastval "lastval" SideEffect Alone 2 Safe "lastval()";
+    Lastval "lastval" SideEffect Alone 5 Safe "lastval()";
     SetConfig "set-config" SideEffect Anywhere 3 Safe "set_config(";
     Notify "notify" SideEffect Anywhere 3 Safe "pg_notify(";
     AdvisoryLock "advisory-lock" SideEffect Alone 3 Safe "pg_advisory_unlock(";

@@ -32,6 +32,7 @@ mod reads_and_writes;
 mod repetition;
 mod reply;
 mod request;
+mod scalars;
 mod schema_objects;
 mod session_state;
 mod shrink;
@@ -48,6 +49,7 @@ pub use kind::{Group, Kind};
 pub use model::words;
 pub use reply::{Difference, Reply, ResultSet, SqlError};
 pub use request::{Namespace, Purpose, Request, Requests};
+pub use scalars::boundary_calls;
 pub use shrink::shrink;
 
 /// The prefix of the names of columns that take their values from a sequence.

@@ -24,6 +24,8 @@ pub struct Column {
     pub is_constrained: bool,
     /// Whether the column is part of a key that never changes, and so is never dropped or altered.
     pub is_key: bool,
+    /// Whether the column was declared with a domain.
+    pub has_domain: bool,
     /// The table that the column may reference.
     pub parent: Option<String>,
 }
@@ -37,6 +39,7 @@ impl Column {
             is_distinct: false,
             is_constrained: false,
             is_key: false,
+            has_domain: false,
             parent: None,
         }
     }

@@ -20,6 +20,7 @@ impl Builder {
     pub fn read_or_write(&mut self, kind: Kind) -> Option<Vec<Statement>> {
         let statement = match kind {
             Kind::Query | Kind::WholeRows => self.query(kind),
+            Kind::Scalar => self.scalar(),
             Kind::Lookup => self.lookup()?,
             Kind::LockingRead => self.locking_read()?,
             Kind::CallFunction => {
@@ -78,7 +79,9 @@ impl Builder {
         let table = self.model.relations[at].clone();
         let ordered = table.columns.iter().filter(|column| types::is_ordered(column.ty));
         let column = self.rng.choose(ordered)?;
-        let (name, value) = (&column.name, self.literal(column.ty));
+        let name = &column.name;
+        let value =
+            if self.parameter == Some(column.ty) { "$1".into() } else { self.literal(column.ty) };
         let select = format!("select {} from {} as x", table.column_list(), table.name);
         let condition = match self.rng.below(8) {
             0..3 => self.key_condition(),

@@ -7,6 +7,7 @@ use super::builder::Builder;
 use super::model::{ObjectKind, words};
 use super::request::BIND;
 use super::{Group, Kind, Statement};
+use crate::schema::DOMAIN;
 use crate::tree;
 use crate::tree::Tree;
 use crate::types::{self, Type};
@@ -15,6 +16,8 @@ use crate::types::{self, Type};
 const EXECUTIONS: [usize; 12] = [1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 14];
 /// The place of the argument in the text of a call.
 const ARGUMENT: &str = "$ARGUMENT";
+/// The smallest value that [`DOMAIN`] rejects.
+const OUTSIDE_DOMAIN: &str = "1000000";
 
 /// A statement that can run again.
 #[derive(Clone)]
@@ -59,32 +62,32 @@ impl Builder {
     }
 
     /// Generates any query or DML with one parameter, as a prepared statement or as a routine
-    /// according to `caller`, and its first execution.
+    /// according to `caller`, and its first executions.
     pub fn called_through(&mut self, caller: Kind) -> Option<Vec<Statement>> {
         let at = self.pick_table()?;
         let column = self.rng.pick(&self.model.relations[at].columns).ty;
-        let parameter = *self.rng.pick(&[column, column, column, "int4", "int4", "int4", "mood"]);
-        let kind = self.pick_kind(Kind::is_repeatable)?;
-        self.parameter = Some(parameter);
+        let ty = *self.rng.pick(&[column, column, column, "int4", "int4", "int4", "mood"]);
+        let kind = self.pick_form()?;
+        self.parameter = Some(ty);
         let inner = self.statements(kind);
         self.parameter = None;
         let Statement { text, tree, mut context, .. } = inner?.pop()?;
         let body = tree.unwrap_or_else(|| text.clone().into());
         let (name, definition, call) = if caller == Kind::Prepare {
             let name = self.model.add_object(ObjectKind::PreparedStatement, "plan", None);
-            let definition = tree![format!("prepare {name} ({parameter}) as "), body];
+            let definition = tree![format!("prepare {name} ({ty}) as "), body];
             let binds = self.sometimes(Kind::Bind, 60);
             (name, definition, if binds { BIND } else { "execute " })
         } else {
             let name = self.model.add_object(ObjectKind::Routine, "routine", None);
             // A parameter can also be declared with a domain or a modifier, but with no collation.
-            let declarations = types::find(parameter)?.columns.iter();
+            let declarations = types::find(ty)?.columns.iter();
             let declared =
                 *self.rng.choose(declarations.filter(|text| !text.contains("collate")))?;
             let bindings = vec![
                 ("NAME", name.clone().into()),
                 ("TYPE", declared.into()),
-                ("ASSIGNMENT", self.assignment(parameter, declared).optional()),
+                ("ASSIGNMENT", self.assignment(ty, declared).optional()),
                 ("STATEMENT", body),
             ];
             let definition = self.expand(caller, &facts_of(kind, &text), &bindings).pop()?;
@@ -93,14 +96,18 @@ impl Builder {
         context.push(caller);
         let call =
             Statement { context, ..Statement::new(kind, format!("{call}{name}({ARGUMENT})")) };
-        let source = format!("{name} {text}");
+        // The result of a lookup is defined for columns of any type, so it outlives their changes.
+        let objects = if kind == Kind::Lookup { self.focus.as_ref()? } else { &text };
+        let source = format!("{name} {objects}");
         let definitions = self.model.definitions(&source);
-        let repeatable =
-            Repeatable { statement: call, parameter: Some(parameter), source, definitions };
+        let repeatable = Repeatable { statement: call, parameter: Some(ty), source, definitions };
         let first = self.execution(&repeatable);
         let mut statements = vec![Statement::from_tree(caller, definition), first];
+        statements.extend(self.execution_under_role(&repeatable).into_iter().flatten());
         if self.rng.percent(30) {
-            statements.extend(self.change_dependency(parameter).into_iter().flatten());
+            let mut change = self.change_dependency(ty).unwrap_or_default();
+            self.choose_client(&mut change);
+            statements.extend(change);
             if self.model.definitions(&repeatable.source) == repeatable.definitions {
                 statements.push(self.execution(&repeatable));
             }
@@ -109,10 +116,35 @@ impl Builder {
         Some(statements)
     }
 
+    /// Sometimes lets the second client run the DDL among `statements`, which must be in autocommit
+    /// mode. The caches of the first client must notice that too.
+    pub fn choose_client(&mut self, statements: &mut [Statement]) {
+        if self.sometimes(Kind::SecondClient, 20) {
+            for statement in statements.iter_mut().filter(|statement| statement.kind.is_ddl()) {
+                statement.context.push(Kind::SecondClient);
+            }
+        }
+    }
+
+    /// Sometimes generates an execution of `repeatable` under a role, for which its plan may not be
+    /// valid. It always does if a policy would apply.
+    fn execution_under_role(&mut self, repeatable: &Repeatable) -> Option<[Statement; 3]> {
+        let role = self.pick_object(ObjectKind::Role)?.name;
+        self.is_under_role = true;
+        let has_policy = self.properties_in(&repeatable.source).contains(&Kind::Policy);
+        self.is_under_role = false;
+        self.sometimes(Kind::SetRole, if has_policy { 100 } else { 5 }).then(|| {
+            let mut execution = self.execution(repeatable);
+            execution.context.extend(has_policy.then_some(Kind::Policy));
+            let set = Statement::new(Kind::SetRole, format!("set role {role}"));
+            [set, execution, Statement::new(Kind::SetRole, "reset role")]
+        })
+    }
+
     /// Generates a change of the type `parameter` if it can change, or else of the table in focus.
     fn change_dependency(&mut self, parameter: Type) -> Option<Vec<Statement>> {
         if parameter == "mood" && self.allows(Kind::Enum) {
-            return Some(vec![Statement::new(Kind::Enum, self.add_label())]);
+            return Some(vec![Statement::new(Kind::Enum, self.change_labels())]);
         }
         let kind =
             self.pick_kind(|kind| kind.group() == Group::Ddl && !Kind::CALLERS.contains(&kind))?;
@@ -125,8 +157,11 @@ impl Builder {
         if !self.rng.percent(if declared == ty { 10 } else { 60 }) {
             return Tree::empty();
         }
-        let (target, value) =
-            (self.rng.pick(&["$1", "$1", "other"]), types::constant(ty, true, &mut self.rng));
+        let target = self.rng.pick(&["$1", "$1", "other"]);
+        let value = match declared == DOMAIN && self.rng.percent(30) {
+            true => OUTSIDE_DOMAIN.to_owned(),
+            false => types::constant(ty, true, &mut self.rng),
+        };
         let variables = format!("declare saved {declared} := $1; other {declared};");
         format!("{variables} begin {target} := {value}; $1 := saved; end;").into()
     }

@@ -31,6 +31,8 @@ pub struct Reply {
 pub struct ResultSet {
     /// The name and type OID of each column.
     pub columns: Vec<(String, u32)>,
+    /// The type modifier of each column, such as that of `varchar(3)`, or -1 for none.
+    pub modifiers: Vec<i32>,
     pub rows: Vec<Row>,
     pub tag: String,
 }
@@ -123,7 +125,11 @@ impl ResultSet {
             };
             let (expected, actual) =
                 (describe(&expected_rows, &missing), describe(&actual_rows, &unexpected));
-            let aspect = if missing.is_empty() { "additional rows" } else { "rows" };
+            let aspect = match (missing.as_slice(), unexpected.as_slice()) {
+                ([], _) => "additional rows",
+                ([first], [second]) if are_close_numbers(first, second) => "last digits",
+                _ => "rows",
+            };
             return Some(Difference { aspect, expected, actual });
         }
         if comparison == Comparison::Ordered && expected_rows != actual_rows {
@@ -132,6 +138,11 @@ impl ResultSet {
                 |rows: &[Row]| format!("from row {}: {}", same + 1, format_rows(&rows[same..]));
             let (expected, actual) = (describe(&expected_rows), describe(&actual_rows));
             return Some(Difference { aspect: "row order", expected, actual });
+        }
+        // PostgreSQL also reports a modifier that only the folding of constants reveals.
+        let mut modifiers = self.modifiers.iter().zip(&actual.modifiers);
+        if modifiers.any(|(expected, actual)| expected != actual && *actual != -1) {
+            return Difference::between("type modifiers", &self.modifiers, &actual.modifiers);
         }
         Difference::between("command tag", &self.tag, &actual.tag)
     }
@@ -159,6 +170,15 @@ impl ResultSet {
         }
         rows
     }
+}
+
+/// Returns whether each row is one number, and the two agree in about 14 significant digits.
+fn are_close_numbers(first: &Row, second: &Row) -> bool {
+    let number = |row: &Row| match row.as_slice() {
+        [Some(text)] => text.parse::<f64>().ok(),
+        _ => None,
+    };
+    number(first).zip(number(second)).is_some_and(|(a, b)| (a - b).abs() < 1e-14 * a.abs())
 }
 
 fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {

@@ -43,7 +43,7 @@ impl Namespace {
             "grant usage on schema app_main to public",
             "create schema if not exists harness_app_",
             "grant usage on schema harness_app_ to public",
-            "create table if not exists harness_app_.numbered (previous int4, id serial primary key)",
+            "create table if not exists harness_app_.numbered (id serial primary key, previous int4)",
             "create table if not exists harness_app_.markers (id int8 primary key, committed bool)",
             "grant select, insert on harness_app_.markers to public",
         ];

@@ -105,7 +105,7 @@ impl Builder {
     }
 
     /// Generates a view of all columns and some rows of a table, through which DML can change it.
-    pub fn updatable_view(&mut self) -> Option<String> {
+    pub fn updatable_view(&mut self) -> Option<Vec<Statement>> {
         let at = self.pick_table()?;
         let (table, name) = (self.model.relations[at].clone(), self.model.fresh_name("via"));
         let mut view = Relation::new(name.clone(), RelationKind::View, table.columns.clone());
@@ -114,10 +114,17 @@ impl Builder {
         (view.is_updatable_view, view.properties) = (true, table.properties.clone());
         view.properties.insert(Kind::UpdatableView);
         self.model.relations.push(view);
-        let barrier = *self.rng.pick(&["", "", " with (security_barrier)"]);
+        let mut options = *self.rng.pick(&["", "", " with (security_barrier)"]);
+        // No policy applies to the owner of the view.
+        if self.rng.percent(if table.properties.contains(&Kind::Policy) { 90 } else { 10 }) {
+            options = " with (security_invoker)";
+        }
         let check = *self.rng.pick(&["", "", " with check option"]);
         let select = format!("select {} from {}", table.column_list(), table.name);
-        Some(format!("create view {name}{barrier} as {select} where id % 3 <> 0{check}"))
+        let create = format!("create view {name}{options} as {select} where id % 3 <> 0{check}");
+        let grant = self.rng.percent(70).then(|| format!("grant all on {name} to public"));
+        let texts = [create].into_iter().chain(grant);
+        Some(texts.map(|text| Statement::new(Kind::UpdatableView, text)).collect())
     }
 
     /// Generates an expression of type `ty`, without subqueries, over `source` under the alias `x`.
@@ -144,14 +151,21 @@ impl Builder {
         Some(format!("alter table {table} add column {column} {user_type} default {default}"))
     }
 
-    pub fn add_label(&mut self) -> String {
+    /// Generates the addition of a label to `mood`, or the renaming of an added one. Only arguments
+    /// use these labels, because PostgreSQL keeps a renamed constant in its cached plans.
+    pub fn change_labels(&mut self) -> String {
+        let old = self.pick_object(ObjectKind::Label).filter(|_| self.rng.percent(40));
         let label = self.model.add_object(ObjectKind::Label, "label", None);
-        format!("alter type mood add value '{label}' before 'ok'")
+        let Some(Object { name: old, .. }) = old else {
+            return format!("alter type mood add value '{label}' before 'ok'");
+        };
+        self.model.remove(&old);
+        format!("alter type mood rename value '{old}' to '{label}'")
     }
 
     fn enum_ddl(&mut self) -> Option<String> {
         if self.rng.percent(40) {
-            return Some(self.add_label());
+            return Some(self.change_labels());
         }
         let Some(Object { name, table, .. }) = self.existing(ObjectKind::Enum) else {
             let name = self.model.add_object(ObjectKind::Enum, "color", None);
@@ -185,7 +199,12 @@ impl Builder {
                 format!("select to_jsonb('(,ok)'::{name})"),
             ]
         };
-        texts.into_iter().map(|text| Statement::new(Kind::Composite, text)).collect()
+        let mut statements: Vec<Statement> =
+            texts.into_iter().map(|text| Statement::new(Kind::Composite, text)).collect();
+        if self.allows(Kind::Repeat) {
+            statements.splice(2..2, self.repeat().unwrap_or_default());
+        }
+        statements
     }
 
     fn domain_ddl(&mut self) -> Option<String> {

@@ -55,16 +55,7 @@ impl Builder {
                 "drop table scratch".to_owned(),
             ],
             Kind::Nextval | Kind::Setval => return self.sequence_probe(kind),
-            Kind::Lastval => {
-                let insert = "insert into harness_app_.numbered (previous) values";
-                vec![
-                    format!("{insert} (null)"),
-                    format!(
-                        "{insert} {}(lastval()) returning previous < id",
-                        self.rng.pick(&["", "(0), "])
-                    ),
-                ]
-            }
+            Kind::Lastval => self.numbered_rows(),
             Kind::SetConfig => {
                 let old = "coalesce(nullif(current_setting('test.calls', true), ''), '0')::int4";
                 let call = format!("set_config('test.calls', ({old} + 1)::text, false)");
@@ -85,6 +76,28 @@ impl Builder {
             _ => unreachable!("{kind:?} does not use session state"),
         };
         Some(texts.into_iter().map(|text| Statement::new(kind, text)).collect())
+    }
+
+    /// Generates two inserts into a table with a serial key, whose values use the same sequence.
+    /// They return only the order of the values, because a sequence may have gaps.
+    fn numbered_rows(&mut self) -> Vec<String> {
+        const SEQUENCE: &str = "'harness_app_.numbered_id_seq'";
+        let calls = [
+            "lastval()".to_owned(),
+            format!("currval({SEQUENCE})"),
+            format!("nextval({SEQUENCE})"),
+            "0".to_owned(),
+        ];
+        let count = self.rng.between(1, 3);
+        let rows = if self.rng.percent(30) {
+            format!("select {} from generate_series(1, {count})", self.rng.pick(&calls))
+        } else {
+            let rows: Vec<String> =
+                (0..count).map(|_| format!("({})", self.rng.pick(&calls))).collect();
+            format!("values {}", rows.join(", "))
+        };
+        let insert = "insert into harness_app_.numbered (previous)";
+        vec![format!("{insert} values (null)"), format!("{insert} {rows} returning previous < id")]
     }
 
     /// Generates statements that reset a sequence, change it for each qualifying row and read it.

@@ -4,7 +4,7 @@ use super::builder::Builder;
 use super::model::{Column, ObjectKind, PrimaryKey, Relation, RelationKind, split_name};
 use super::request::REDISTRIBUTIONS;
 use super::{Kind, SERIAL_PREFIX, Statement};
-use crate::schema::COLD_ENGINE;
+use crate::schema::{COLD_ENGINE, DOMAIN};
 use crate::types::{self, TYPES, Type};
 
 const TABLES_MAX: usize = 5;
@@ -79,7 +79,7 @@ impl Builder {
                 format!("alter table {old} set schema {schema}")
             }
             Kind::Truncate => return self.truncate(),
-            Kind::UpdatableView => self.updatable_view()?,
+            Kind::UpdatableView => return self.updatable_view(),
             Kind::Composite => return Some(self.composite_ddl()),
             Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
                 self.create_index(kind)?
@@ -238,6 +238,7 @@ impl Builder {
         };
         let mut column = Column::new(self.model.fresh_name("col"), info.name);
         let mut text = format!("{} {}", column.name, self.rng.pick(info.columns));
+        column.has_domain = text.ends_with(DOMAIN);
         column.is_distinct = ["int4", "text"].contains(&column.ty) && self.rng.percent(35);
         match self.rng.below(10) {
             0..5 if column.is_distinct && is_new && !self.table_mut(table).is_partitioned() => {
@@ -452,10 +453,11 @@ impl Builder {
     fn rewrite_column(&mut self, table: &str) -> Option<String> {
         let (choice, key) = (self.rng.below(3), self.rng.between(1, 40));
         let column = self.pick_column(table, |column| ["int4", "text"].contains(&column.ty))?;
-        let name = &column.name;
+        // Only PostgreSQL fails a prepared statement whose result loses a domain.
+        let (name, integer) = (&column.name, if column.has_domain { DOMAIN } else { "int4" });
         let clause = match (column.ty, choice) {
-            ("int4", 0) => format!("int4 using {name} + 1"),
-            ("int4", _) => format!("int4 using 100 / (id - {key}) % 8"),
+            ("int4", 0) => format!("{integer} using {name} + 1"),
+            ("int4", _) => format!("{integer} using 100 / (id - {key}) % 8"),
             (_, 0) => "varchar(3)".to_owned(),
             _ => format!("text using upper({name})"),
         };

@@ -136,7 +136,7 @@ fn distribution_clauses_are_removed_for_postgres() {
 
 fn rows(column: &str, values: &[i64]) -> Reply {
     let rows = values.iter().map(|value| vec![Some(value.to_string())]).collect();
-    let result = ResultSet { columns: vec![(column.into(), 23)], rows, tag: "SELECT".into() };
+    let result = ResultSet { columns: vec![(column.into(), 23)], rows, ..ResultSet::default() };
     Reply { results: vec![result], ..Reply::default() }
 }
 
@@ -153,6 +153,10 @@ fn only_legal_differences_are_accepted() {
     assert_eq!(aspect(rows("a", &[1, 2]), rows("a", &[2, 1]), Unordered), None);
     assert_eq!(aspect(rows("a", &[1, 2]), rows("a", &[2, 1]), Ordered), Some("row order"));
     assert_eq!(aspect(rows("a", &[1, 1, 2]), rows("a", &[1, 2, 2]), Unordered), Some("rows"));
+    assert_eq!(
+        aspect(rows("a", &[1 << 60]), rows("a", &[(1 << 60) + 1]), Unordered),
+        Some("last digits")
+    );
     assert_eq!(aspect(rows("a", &[1]), rows("b", &[1]), Unordered), Some("columns"));
     assert_eq!(aspect(rows("a", &[501]), rows("a", &[533]), SequenceValue), None);
     assert_eq!(aspect(rows("a", &[501]), rows("a", &[2]), SequenceValue), Some("rows"));
@@ -161,6 +165,12 @@ fn only_legal_differences_are_accepted() {
     assert_eq!(aspect(error("23505"), error("22012"), Unordered), None);
     assert_eq!(aspect(error("23505"), error("42P01"), Unordered), Some("outcome"));
     assert_eq!(aspect(error("23505"), rows("a", &[]), Unordered), Some("outcome"));
+    let with_modifier = |modifier| Reply {
+        results: vec![ResultSet { modifiers: vec![modifier], ..ResultSet::default() }],
+        ..Reply::default()
+    };
+    assert_eq!(aspect(with_modifier(7), with_modifier(-1), Unordered), None);
+    assert_eq!(aspect(with_modifier(-1), with_modifier(7), Unordered), Some("type modifiers"));
     let notified = Reply { notifications: vec!["1".into()], ..Reply::default() };
     assert_eq!(aspect(Reply::default(), notified, Unordered), Some("notifications"));
 }
