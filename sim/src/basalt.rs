@@ -124,7 +124,7 @@ impl Basalt {
     pub fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
         match msg.body() {
             Body::Request(Request { id, kind, .. }) => {
-                Some(RpcMessage::Request { id: *id, step: protocol_step(kind)? })
+                Some(RpcMessage::Request { id: *id, step: protocol_step(kind) })
             }
             Body::Response(response) => Some(RpcMessage::Response { id: response.id }),
             _ => None,
@@ -146,35 +146,33 @@ impl Basalt {
     }
 }
 
-/// Returns the protocol step that a request performs, or `None` if no step fault aims at it.
-fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
+/// Returns the protocol step that a request performs.
+fn protocol_step(kind: &RequestKind) -> ProtocolStep {
     use ShardRequest::*;
-    let runs_routine =
-        |request: &ForwardedRequest| matches!(request.mode, ExecutionMode::Routine { .. });
     let request = match kind {
-        RequestKind::Execute(_) => return Some(ProtocolStep::Statement),
-        RequestKind::Write { .. } if kind.forwarded().is_some_and(runs_routine) => {
-            return Some(ProtocolStep::Statement);
-        }
+        RequestKind::Execute(_) | RequestKind::Write { .. } => return ProtocolStep::Statement,
+        RequestKind::WriteOutcome { .. }
+        | RequestKind::RollBack { .. }
+        | RequestKind::IsOpen { .. } => return ProtocolStep::Resolve,
         RequestKind::Plugin(request) if matches!(**request, PluginRequest::Call(_)) => {
-            return Some(ProtocolStep::Statement);
+            return ProtocolStep::Statement;
         }
-        RequestKind::Commit { .. } => return Some(ProtocolStep::Commit),
-        RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
-        RequestKind::CommitDraft(_) => return Some(ProtocolStep::CommitSchema),
-        RequestKind::Stream(_) => return Some(ProtocolStep::Read),
-        RequestKind::ReadIndex { .. } => return Some(ProtocolStep::Read),
-        RequestKind::SnapshotPosition { .. } => return Some(ProtocolStep::Snapshot),
+        RequestKind::Commit { .. } => return ProtocolStep::Commit,
+        RequestKind::Ring { .. } => return ProtocolStep::Ring,
+        RequestKind::CommitDraft(_) => return ProtocolStep::CommitSchema,
+        RequestKind::Stream(_) => return ProtocolStep::Read,
+        RequestKind::ReadIndex { .. } => return ProtocolStep::Read,
+        RequestKind::SnapshotPosition { .. } => return ProtocolStep::Snapshot,
         RequestKind::Shard { request, .. } => request,
         RequestKind::Follower { request, .. } => match &**request {
             FollowerRequest::Execute { request, .. } => request,
-            _ => return None,
+            _ => return ProtocolStep::Other,
         },
-        _ => return None,
+        _ => return ProtocolStep::Other,
     };
     let is_commit =
         |notice: &OutcomeNotice| matches!(notice, OutcomeNotice::End { commit: Some(_), .. });
-    Some(match request {
+    match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
         Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } => ProtocolStep::Write,
         Sequence(_) => ProtocolStep::Statement,
@@ -185,7 +183,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,
-        Outcomes(_) if !request.has_end() => return None,
+        Outcomes(_) if !request.has_end() => ProtocolStep::Other,
         Outcomes(notices) if notices.iter().any(is_commit) => ProtocolStep::End,
         Outcomes(_) | ResolveOutcome { .. } | QueryVote { .. } => ProtocolStep::Resolve,
         OpenSnapshot { .. } | ListCommitted { .. } | Freeze { .. } | Thaw { .. } => {
@@ -194,8 +192,8 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         PinSnapshot { .. } => ProtocolStep::PinSnapshot,
         IngestRows { .. } => ProtocolStep::IngestRows,
         TakeOwnership { .. } => ProtocolStep::TakeOwnership,
-        _ => return None,
-    })
+        _ => ProtocolStep::Other,
+    }
 }
 
 /// The state that the checks inspect.

@@ -109,7 +109,7 @@ features! {
         Failovers "failovers" 13 [Replicated] "leaders that are isolated or replaced";
         Steps "steps" 18 [] "faults at the steps of commits, migrations and schema changes";
         Delays "delays" 10 [] "single messages that are late by a few round trips";
-        Timeouts "timeouts" 5 [Sharded] "steps that outlast all timeouts";
+        Timeouts "timeouts" 10 [Sharded] "steps that outlast all timeouts";
         Stalls "stalls" 5 [Sharded] "disks that stall at a step and then lose power";
         Moves "moves" 20 [Sharded] "continuous bucket migration";
         Outage "outage" 5 [] "a replica set or a minority that is down for most of the run";

@@ -108,6 +108,18 @@ impl Generator<'_> {
                 Tree::Node(Role::Plain, values),
                 " from generate_series(1, 3) as g"
             ]
+        } else if self.rng.percent(20) {
+            let (tables, start) = (self.tables, self.rng.between(1, 24));
+            let other = self.rng.pick(tables);
+            let values = self.with_scope(vec![other.source("x")], |generator| {
+                let value = |column: &TableColumn| tree![", ", generator.value(column.ty, 1)];
+                Tree::Node(Role::Plain, columns[1..].iter().map(value).collect())
+            });
+            // The outcome for several rows could depend on their order.
+            let operator = self.rng.pick(&["", " + 0"]);
+            let key = format!("x.id{operator} = {}", self.rng.between(1, 12));
+            let source = format!(" from {} as x where {key}", other.name);
+            tree![format!("select x.id + {start}"), values, source]
         } else {
             let rows =
                 (0..self.rng.between(1, 3)).map(|_| table.row(&columns, self).into()).collect();

@@ -117,6 +117,8 @@ pub struct Generator<'a> {
     pub is_stateful: bool,
     /// Whether the items of the outermost `FROM` clause are mostly not tables.
     pub prefers_derived_items: bool,
+    /// Whether most expressions are bare integer columns and simple comparisons.
+    pub is_plain: bool,
     /// Whether expressions may call the routines that a program creates first.
     pub calls_routines: bool,
     /// The type of `$1`, if the statement has a parameter.
@@ -139,6 +141,7 @@ impl<'a> Generator<'a> {
             is_outermost: false,
             is_stateful: false,
             prefers_derived_items: false,
+            is_plain: false,
             calls_routines: false,
             parameter: None,
             scans: 0,
@@ -160,6 +163,9 @@ impl<'a> Generator<'a> {
     /// Returns a random sortable type. In a program it is usually the type of a column, so that
     /// results depend on stored rows.
     pub fn any_type(&mut self) -> Type {
+        if self.is_plain && self.rng.percent(92) {
+            return "int4";
+        }
         if self.is_stateful && self.rng.percent(80) {
             let columns = self.tables.iter().flat_map(|table| &table.columns);
             let stored = columns.map(|column| column.ty).filter(|ty| types::is_ordered(ty));
@@ -172,6 +178,11 @@ impl<'a> Generator<'a> {
 
     /// Generates an expression of type `ty`, nested at most `depth` rules deep.
     pub fn value(&mut self, ty: Type, depth: usize) -> Tree {
+        if self.is_plain
+            && let Some(plain) = self.plain_value(ty, depth)
+        {
+            return plain.with_role(Role::Value(ty));
+        }
         let inner = match self.rng.below(100) {
             _ if depth == 0 => self.leaf(ty),
             0..25 => self.leaf(ty),

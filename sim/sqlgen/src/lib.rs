@@ -19,6 +19,7 @@
 pub mod dml;
 pub mod expression;
 pub mod grammar;
+mod plain;
 pub mod program;
 pub mod query;
 pub mod rng;

@@ -18,7 +18,7 @@ impl Generator<'_> {
     pub fn statement(&mut self) -> Tree {
         let count = self.rng.between(1, 4);
         let column_types: Vec<Type> = (0..count).map(|_| self.any_type()).collect();
-        let depth = DEPTHS[self.rng.below(DEPTHS.len())];
+        let depth = DEPTHS[self.rng.below(DEPTHS.len())].max(self.is_plain.into());
         self.is_outermost = true;
         let query = self.query(&column_types, depth);
         let order = if self.rng.percent(50) {
@@ -106,7 +106,7 @@ impl Generator<'_> {
         self.scopes.push(Scope::default());
         let allows_window = std::mem::replace(&mut self.allows_window, false);
         let from = self.from(depth);
-        let condition = self.clause(" where ", 60);
+        let condition = self.clause(" where ", if self.is_plain { 70 } else { 60 });
         let (group, having) =
             if self.rng.percent(30) { self.group() } else { (Tree::empty(), Tree::empty()) };
         self.allows_window = self.rng.percent(25);
@@ -126,7 +126,7 @@ impl Generator<'_> {
     /// `columns` output columns. Either may be empty. If `is_outermost` is set, the `ORDER BY` is
     /// left to the caller.
     fn distinct(&mut self, columns: usize, is_outermost: bool) -> (Tree, Tree) {
-        match self.rng.below(20) {
+        match self.rng.below(if self.is_plain { 10 } else { 20 }) {
             0 | 1 => (tree!["distinct "].optional(), Tree::empty()),
             _ if is_outermost => (Tree::empty(), Tree::empty()),
             2 => {

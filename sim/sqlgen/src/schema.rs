@@ -75,6 +75,8 @@ impl Table {
                 format!("-{}", generator.rng.between(1, id_max))
             }
             _ if column.name == "id" => (generator.rng.below(id_max) + 1).to_string(),
+            // A unique column is loaded with the values from 11 on.
+            3..9 if column.ty == "int4" => generator.rng.between(11, 13).to_string(),
             _ => types::constant(column.ty, false, &mut generator.rng),
         };
         format!("({})", columns.iter().map(value).collect::<Vec<_>>().join(", "))

@@ -55,11 +55,13 @@ pub enum ProtocolStep {
     Election,
     /// The turn in which a restarted instance has recovered its groups, with the same roles.
     Restart,
+    /// Any other request, so that no protocol is exempt from step faults.
+    Other,
 }
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    pub const ALL: [ProtocolStep; 18] = {
+    pub const ALL: [ProtocolStep; 19] = {
         use ProtocolStep::*;
         [
             Statement,
@@ -80,10 +82,14 @@ impl ProtocolStep {
             CommitSchema,
             Election,
             Restart,
+            Other,
         ]
     };
     /// The steps of a transaction on one replica set.
-    pub const OF_FORWARDING: &[ProtocolStep] = &[ProtocolStep::Statement, ProtocolStep::Commit];
+    pub const OF_FORWARDING: &[ProtocolStep] = {
+        use ProtocolStep::*;
+        &[Statement, Statement, Commit, Read, Other]
+    };
     /// The steps of a distributed transaction. The steps of its commit are listed twice, to make
     /// them twice as likely.
     pub const OF_TRANSACTIONS: &[ProtocolStep] = {
@@ -189,7 +195,7 @@ pub fn generate(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) 
         let is_long = kind == FaultKind::StepDelay || rng.below(8) == 0;
         let timeout_ms = schedule.timeout_ms;
         let (low, high) = if is_long { (timeout_ms / 8, timeout_ms * 3 / 2) } else { (150, 600) };
-        faults.push(trigger.fault(kind, at_ms, rng.range(low, high)));
+        faults.extend(burst(trigger.fault(kind, at_ms, rng.range(low, high)), rng));
         at_ms += rng.range(schedule.gap_ms / 2, schedule.gap_ms * 3 / 2);
     }
     faults
@@ -207,9 +213,18 @@ pub fn long_faults(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rn
         if kind != FaultKind::StepDelay {
             recovered_ms = at_ms + for_ms + gap_ms;
         }
-        faults.push(StepTrigger::generate(steps, rng).fault(kind, at_ms, for_ms));
+        faults.extend(burst(StepTrigger::generate(steps, rng).fault(kind, at_ms, for_ms), rng));
     }
     faults
+}
+
+/// Returns `fault`, and often further delays that start with it. Repetitions of a delay strike the
+/// other participants and the retries, and the remaining ones strike the recovery.
+fn burst(fault: Fault, rng: &mut Rng) -> Vec<Fault> {
+    let repetitions = if fault.kind == FaultKind::StepDelay { rng.below(4) } else { 0 };
+    let recovery = StepTrigger::generate(&[ProtocolStep::Resolve], rng);
+    let recovery = recovery.fault(FaultKind::StepDelay, fault.at_ms, fault.for_ms.unwrap_or(0));
+    [vec![fault; 1 + repetitions as usize], vec![recovery; rng.below(4) as usize / 2]].concat()
 }
 
 /// Generates power failures before which the target's disk has been stalled, since the step, for

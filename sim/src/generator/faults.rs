@@ -208,9 +208,9 @@ fn failover_faults(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
 /// Generates long disk stalls at the steps that append to a log. They expose any action that relies
 /// on an uncommitted log entry.
 fn stall_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    use ProtocolStep::{Read, Resolve, Snapshot, Validate, Write};
+    use ProtocolStep::{Other, Read, Resolve, Snapshot, Validate, Write};
     let mut steps = steps_of(plan);
-    steps.retain(|step| !matches!(step, Read | Resolve | Snapshot | Validate | Write));
+    steps.retain(|step| !matches!(step, Other | Read | Resolve | Snapshot | Validate | Write));
     let timeout_ms = ServerTimeouts::of(&plan.limits).in_doubt_ms;
     steps::long_stalls(
         StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms },
@@ -220,8 +220,9 @@ fn stall_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
 
 /// Generates long faults at two of the steps that rely on a timeout.
 fn timeout_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    use ProtocolStep::{CommitSchema, Decide, End, PinSnapshot, Prepare, Resolve};
-    let mut candidates = vec![Prepare, Decide, End, End, Resolve, PinSnapshot, PinSnapshot];
+    use ProtocolStep::{CommitSchema, Decide, End, PinSnapshot, Prepare, Resolve, Statement};
+    let mut candidates =
+        vec![Statement, Prepare, Decide, Decide, End, End, Resolve, PinSnapshot, PinSnapshot];
     candidates.extend(plan.has_op(|op| op.is_ddl()).then_some(CommitSchema));
     let steps = [(); 2].map(|()| *rng.choose(&candidates).expect("not empty"));
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;

@@ -79,6 +79,8 @@ pub(super) struct Builder {
     pub model: Model,
     /// The weight of each kind in this program. Omitted kinds have no entry.
     weights: BTreeMap<Kind, usize>,
+    /// Two random bits per template. A template is favored in this program if both are set.
+    pub favorites: usize,
     /// The table that was chosen last. It is preferred, so that consecutive statements interact.
     pub focus: Option<String>,
     /// Whether no other table may be chosen.
@@ -112,6 +114,7 @@ impl Builder {
             weights.retain(|kind, _| !matches!(kind, Kind::ColdTable | Kind::SetEngine));
         }
         Builder {
+            favorites: rng.below(1 << 30),
             rng,
             model: Model::default(),
             weights,
@@ -189,7 +192,8 @@ impl Builder {
                 self.choose_client(&mut statements);
             }
             let audit_chance = if kind.is_ddl() && kind.may_fail() { 20 } else { 2 };
-            let is_repeated = kind.is_ddl() && self.sometimes(Kind::Repeat, 50);
+            let is_repeated =
+                (kind.is_ddl() || kind == Kind::Set) && self.sometimes(Kind::Repeat, 50);
             let repeated = if is_repeated { self.repeat() } else { None };
             for statement in statements.into_iter().chain(repeated.into_iter().flatten()) {
                 self.push(Transaction::Single(statement), audit_chance);
@@ -499,13 +503,16 @@ impl Builder {
         scans_max: usize,
         write: impl Fn(&mut Generator<'_>) -> Tree,
     ) -> Tree {
+        let is_plain = self.sometimes(Kind::PlainExpressions, 50);
+        // Plain statements are cheap, and many rewrites apply only to a join within a subquery.
+        let scans_max = if is_plain && scans_max == 2 { 3 } else { scans_max };
         loop {
             let calls_routines = self.sometimes(Kind::RoutineCall, 50);
             // The generator borrows the source of choices, so that a fuzzer steers it too.
             let rng = std::mem::replace(&mut self.rng, SeededRng::new(0, 0));
             let mut generator = Generator::new(rng, &GRAMMARS, tables);
             (generator.is_stateful, generator.calls_routines) = (true, calls_routines);
-            generator.parameter = self.parameter;
+            (generator.parameter, generator.is_plain) = (self.parameter, is_plain);
             let tree = write(&mut generator);
             let (scans, aliases, text) =
                 (generator.scans, generator.alias_count(), tree.to_string());

@@ -23,8 +23,8 @@ use crate::rng::SeededRng;
 pub const IN_TIER: &str = " in tier cold";
 /// The role to which the policies apply.
 pub const TENANT: &str = "app_tenant";
-/// The number of the ledger's rows that the clients write.
-const ACCOUNTS: usize = 6;
+/// The possible numbers of the ledger's rows that the clients write.
+const ACCOUNTS: [usize; 4] = [3, 4, 6, 6];
 /// The number of routines around generated statements.
 const ROUTINES: usize = 4;
 
@@ -67,9 +67,16 @@ pub fn generate(
 ) -> Workload {
     // The oracle restores the tables from their rows, which does not restore a sequence.
     let omitted = options.omitted.iter().copied().chain([Kind::AddSerialColumn, Kind::LargeTable]);
-    let builder = Builder::new(rng, &omitted.collect());
-    let mut author =
-        Author { builder, options, ledger_relations: 0, has_versions: false, earlier: Vec::new() };
+    let mut builder = Builder::new(rng, &omitted.collect());
+    let accounts = *builder.rng.pick(&ACCOUNTS);
+    let mut author = Author {
+        builder,
+        options,
+        accounts,
+        ledger_relations: 0,
+        has_versions: false,
+        earlier: Vec::new(),
+    };
     let setup = author.setup(clients.iter().any(|client| client.is_tenant));
     for client in &mut clients {
         client.transactions = (0..length).map(|_| author.transaction(client)).collect();
@@ -83,6 +90,7 @@ pub fn generate(
 struct Author<'a> {
     builder: Builder,
     options: &'a Options,
+    accounts: usize,
     /// The number of relations at the start of the model that are the ledger or its views.
     ledger_relations: usize,
     /// Whether the ledger stores the versions of its rows.
@@ -159,14 +167,14 @@ impl Author<'_> {
         let ledger = &builder.model.relations[0];
         let is_part = |column: &&Column| column.is_key && column.name.starts_with("col");
         let part = ledger.columns.iter().find(is_part).map_or("revision", |column| &column.name);
-        let first = builder.rng.below(ACCOUNTS);
-        let second = (first + builder.rng.between(1, ACCOUNTS - 1)) % ACCOUNTS;
+        let mut keys: Vec<usize> = (1..=self.accounts).collect();
+        for name in ["A", "B", "C"] {
+            bindings.push((name, keys.remove(builder.rng.below(keys.len())).to_string().into()));
+        }
         let is_global = self.options.is_current && builder.rng.percent(50);
         bindings.extend([
             ("LEDGER", ledger.name.clone().into()),
             ("PART", part.to_owned().into()),
-            ("A", (first + 1).to_string().into()),
-            ("B", (second + 1).to_string().into()),
             ("GLOBAL", if is_global { "with (global)" } else { "" }.into()),
         ]);
         let trees = builder.expand(kind, &[facts, &facts_of(&table)].concat(), &bindings);

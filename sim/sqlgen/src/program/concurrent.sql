@@ -1,6 +1,6 @@
 -- The ledger of `concurrent.rs`, and the statements that only concurrent clients run.
 --
--- `$LEDGER` is the ledger, and `$A` and `$B` are two of its keys. `$PART` is the column by which it
+-- `$LEDGER` is the ledger, and `$A` to `$C` are three of its keys. `$PART` is the column by which it
 -- is distributed, or else `revision`. The other placeholders describe any other table. The fact
 -- `current` means that the cluster has the newest format. `search` and `versions` hold if the ledger
 -- has search indexes or row versions.
@@ -174,11 +174,18 @@ update $LEDGER set revision = [[(select count(*) from $TABLE as x where $KEY);;
     (select abs(balance) from $LEDGER where id = $B);;abs(others(id)) % 9;;journaled()]]
     where id [[=;;=;;<=]] $A returning id, revision
 
--- A read set changes its representation after many lookups.
+-- Write skew. A read set records columns, and changes its representation after many lookups.
+--: read-and-write !tenant
+[[;;;;select count(*) from $LEDGER where id = any (array(select generate_series(31, 60 + $NUMBER)))]]
+[[;;select [[id;;balance;;revision]] from $LEDGER where id = $A]]
+select [[balance;;revision]] from $LEDGER where [[id = $A;;id = $A;;id between $A and $A + 1]]
+update $LEDGER set [[revision = revision + 1 where id [[= $B;;in ($B, $C)]];;
+    balance = balance + case id when $B then 1 else -1 end where id in ($B, $C)]]
+
 --: read-and-write
-select count(*) from $LEDGER where id = any (array(select generate_series(31, 60 + $NUMBER)))
-select balance, revision from $LEDGER where id = $A
+select sum(revision) from $LEDGER [[;;where id <> $B]]
 update $LEDGER set revision = revision + 1 where id = $B
+[[;;update $TABLE set id = id where id = $NUMBER;;insert into journal values ('read', $NUMBER)]]
 
 --: read-and-write
 select x.id, x.$COLUMN from $TABLE as x where [[$KEY;;$CONDITION;;x.$INTEGER > $NUMBER]]

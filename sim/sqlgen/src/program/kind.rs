@@ -91,7 +91,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    Query "query" Query Anywhere 36 Safe " join ";
+    Query "query" Query Anywhere 70 Safe " join ";
     Lookup "lookup" Query Anywhere 20 Safe " as x where x.id = ";
     LockingRead "locking-read" Query Anywhere 4 Safe " for update";
     CallFunction "call-function" Query Anywhere 6 Risky "select x.id, func";
@@ -241,6 +241,7 @@ kinds! {
     SecondClient "second-client" Feature Part 1 Safe "/* second client */";
     Bind "bind" Feature Part 1 Safe "/* bind */";
     RoutineCall "routine-call" Feature Part 1 Safe "same((";
+    PlainExpressions "plain-expressions" Feature Part 1 Safe ".id between 12 and 0)";
     ReadOnly "read-only" Feature Part 1 Safe ", read only";
     ColdTable "cold-table" Feature Part 1 Safe " using vinyl";
     ForeignKey "foreign-key" Feature Part 1 Safe " references ";

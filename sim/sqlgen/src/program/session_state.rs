@@ -97,7 +97,13 @@ impl Builder {
             format!("values {}", rows.join(", "))
         };
         let insert = "insert into harness_app_.numbered (previous)";
-        vec![format!("{insert} values (null)"), format!("{insert} {rows} returning previous < id")]
+        // A statement that fails still changes the current value.
+        let result = self.rng.pick(&["previous < id", "previous < id", "1 / (id - id)"]);
+        vec![
+            format!("{insert} values (null)"),
+            format!("{insert} {rows} returning {result}"),
+            format!("select currval({SEQUENCE}) > max(id) from harness_app_.numbered"),
+        ]
     }
 
     /// Generates statements that reset a sequence, change it for each qualifying row and read it.

@@ -232,8 +232,11 @@ impl Builder {
     /// `is_new`, the definition is valid for any existing rows.
     fn new_column(&mut self, table: &str, is_new: bool) -> String {
         let common = ["int4", "int4", "text", "text", "timestamp", "timestamptz", "mood"];
-        let info = match self.rng.percent(55) {
-            true => types::find(self.rng.pick::<Type>(&common)).expect("the type is known"),
+        // Most tables have a second integer column, by which they can be joined and grouped.
+        let is_second = self.table_mut(table).columns.len() == 1 && self.rng.percent(70);
+        let common = if is_second { &common[..1] } else { &common };
+        let info = match is_second || self.rng.percent(55) {
+            true => types::find(self.rng.pick::<Type>(common)).expect("the type is known"),
             false => self.rng.pick(TYPES),
         };
         let mut column = Column::new(self.model.fresh_name("col"), info.name);
@@ -243,6 +246,7 @@ impl Builder {
         match self.rng.below(10) {
             0..5 if column.is_distinct && is_new && !self.table_mut(table).is_partitioned() => {
                 self.table_mut(table).has_other_unique_key = true;
+                self.table_mut(table).conflict_targets.push(format!("({})", column.name));
                 text.push_str(" unique");
             }
             _ if column.is_distinct => {}

@@ -18,9 +18,11 @@ create function all_below(items int8[], bound int8) returns bool language sql im
 create function visible(fields jsonb) returns text language sql immutable as $$
     select string_agg(key || '=' || value::text, ' ' order by key) from jsonb_each(fields)
     where key !~ '^serial' $$
+-- A generated column has no defined value in a BEFORE trigger.
 create function audit() returns trigger language plpgsql [[;;security definer]] as $$ begin
     if tg_level = 'ROW' then insert into journal values (tg_table_name || ' ' || tg_op,
-    concat(visible(to_jsonb(old)), ' > ', visible(to_jsonb(new))));
+    concat(visible(to_jsonb(old)), ' > ', regexp_replace(visible(to_jsonb(new)),
+    case tg_when when 'BEFORE' then 'twice[^ ]*' else '^' end, '')));
     else insert into journal select tg_op, visible(to_jsonb(c.*)) from changed as c; end if;
     if tg_op = 'DELETE' then return old; end if; return new; end $$
 create function overwrite() returns trigger language plpgsql as $$ begin
