@@ -134,6 +134,8 @@ pub struct Transactions {
     entry_rows: Option<usize>,
     /// Whether an open transaction may have enough writes to spill them.
     may_spill: bool,
+    /// The number of times that an open transaction has lost a snapshot because it was too old.
+    revocations: u64,
 }
 
 /// A guard that makes bucket handovers wait for a statement that runs for several turns, whose

@@ -70,12 +70,18 @@ impl Transactions {
             let mut old_parked = parked.filter(|parked| parked.snapshot_ts < newest).peekable();
             if open.is_read_committed {
                 old_parked.for_each(|parked| parked.gc_pin = None);
-                open.gc_pin.take_if(|_| is_old);
+                self.revocations += u64::from(open.gc_pin.take_if(|_| is_old).is_some());
             } else if is_old || old_parked.peek().is_some() {
                 aborted.push(*id);
             }
         }
+        self.revocations += aborted.len() as u64;
         aborted.into_iter().for_each(|id| self.close(id));
+    }
+
+    /// Returns how often an open transaction has lost its snapshot because that was too old.
+    pub fn revocations(&self) -> u64 {
+        self.revocations
     }
 
     /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot.
@@ -95,8 +101,11 @@ impl Transactions {
             writes.min(SNAPSHOT_LAG_LOW_MEMORY_MAX) as usize
         });
         if let Some(lag_max) = low_memory_lag_max {
-            let open = self.open.values_mut().filter(|open| open.is_read_committed);
-            open.for_each(|open| open.revoke_snapshot_if_lagging(shard, lag_max));
+            for open in self.open.values_mut().filter(|open| open.is_read_committed) {
+                let had_snapshot = open.gc_pin.is_some();
+                open.revoke_snapshot_if_lagging(shard, lag_max);
+                self.revocations += u64::from(had_snapshot && open.gc_pin.is_none());
+            }
         }
         let open = self.open.iter().filter(|(_, open)| !open.is_new() && !open.is_read_committed);
         let last = open.min_by_key(|(_, open)| open.snapshot_ts);
@@ -115,6 +124,7 @@ impl Transactions {
         if shard.store.writes_after(open.snapshot_ts) > lag_max {
             basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");
             let id = *id;
+            self.revocations += 1;
             self.close(id);
         }
     }
