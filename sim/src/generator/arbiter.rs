@@ -3,7 +3,6 @@
 use basalt_core::runtime::Rng;
 
 use crate::faults::FaultKind;
-use crate::feature::Feature;
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::generate_probe;
 
@@ -59,11 +58,6 @@ fn site_outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
 /// Generates the failure of a site whose last messages have reached only the arbiter.
 fn outage_with_lagging_replica(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
     let outage = site_outage(plan, rng);
-    // A follower with a stalled disk stays reachable, so a read whose response the cut has dropped
-    // waits for its timeout. The bound on the outage does not cover that second fault.
-    if outage.kind == FaultKind::DiskStall && plan.has(Feature::FollowerReads) {
-        return vec![outage];
-    }
     let others = (0..2).flat_map(|dc| plan.topology.in_dc(dc));
     let cut = Fault {
         kind: FaultKind::NetOneWay,

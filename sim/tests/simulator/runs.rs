@@ -191,17 +191,6 @@ fn read_leaves_a_follower_whose_disk_hangs() {
 }
 
 #[test]
-fn site_loss_drops_no_response_of_a_follower_that_stays_reachable() {
-    let is_generated = |with: Feature| {
-        (0..200).map(|seed| plan_of(&[SiteLoss, with], seed)).any(|plan| {
-            let kinds = plan.faults.iter().map(|fault| fault.kind);
-            kinds.eq([FaultKind::DiskStall, FaultKind::NetOneWay])
-        })
-    };
-    assert!(is_generated(Registers) && !is_generated(FollowerReads));
-}
-
-#[test]
 fn serialization_failure_names_the_row_unless_a_policy_hides_it() {
     assert_reaches(&[Policies, Sharded], 1, "both kinds of detail", |verdict| {
         let has_error = |is_tenant, text| {
