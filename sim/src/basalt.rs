@@ -112,12 +112,18 @@ impl Basalt {
         Msg::new(if is_from_member { self.instance.cluster_tag() } else { 0 }, body)
     }
 
-    /// Returns whether the message is a request, for whose response its sender waits. Both hops of
-    /// a relayed request count, because the sender depends on the relay and on the recipient.
-    pub fn is_call(msg: &Msg) -> bool {
-        let is_request = |msg: &Msg| matches!(msg.body(), Body::Request(_));
-        let Body::Envelope(envelope) = msg.body() else { return is_request(msg) };
-        Msg::decode(envelope.message.clone()).is_ok_and(|inner| is_request(&inner))
+    /// Calls `visit` with each body of `msg`, including the relayed ones. Both hops of a relayed
+    /// request count as calls, because the sender depends on the relay and on the recipient.
+    pub fn for_each_body(msg: &Msg, visit: &mut impl FnMut(&Body)) {
+        for body in &msg.items {
+            match body {
+                Body::Envelope(envelope) => {
+                    let inner = Msg::decode(envelope.message.clone());
+                    inner.iter().flat_map(|inner| &inner.items).for_each(&mut *visit);
+                }
+                _ => visit(body),
+            }
+        }
     }
 
     /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.

@@ -129,7 +129,7 @@ impl LockWaits {
     pub fn confirms(&self, error: &str, during: Period) -> bool {
         let Some((_, blockers)) = error.split_once(CYCLE) else { return false };
         blockers.split([' ', ',']).any(|word| self.waiters.contains(word))
-            || self.unseen_ns.iter().any(|ns| (during.from_ns..=during.until_ns).contains(ns))
+            || self.unseen_ns.iter().any(|ns| during.contains(*ns))
     }
 }
 

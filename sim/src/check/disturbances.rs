@@ -6,13 +6,14 @@
 //!        └─────────── disturbance ─────────┘           └ the fault excuses nothing any more
 //! ```
 //!
-//! The log also records which instances each disturbance touches, and which instances call each
-//! other. It lets one check find the cause of each error among the participants of its request, and
-//! another one require service from the instances that the faults spare.
+//! The log also records which instances each disturbance touches, their calls to each other, and
+//! their [gauges](Gauge). It lets one check find the cause of each error among the participants of
+//! its request, and another one require service from the instances that the faults spare.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{CatalogVersion, GroupId};
+use basalt_core::message::{Body, ResponseKind};
 
 use super::conflict_evidence::LockWaits;
 use crate::faults::{FaultArea, FaultKind};
@@ -23,8 +24,6 @@ use crate::plan::Fault;
 pub const GRACE_NS: u64 = 3_000_000_000;
 /// The longest that a replica set that no fault affects may take to read or write one row.
 pub const SERVING_NS_MAX: u64 = 2_500_000_000;
-/// The longest gap within one period of migrations. It exceeds the interval between samples.
-const MIGRATION_GAP_NS: u64 = 300_000_000;
 
 /// Returns whether `error`, a SQLSTATE followed by a message, means that no leader served a
 /// statement on a single row.
@@ -45,10 +44,45 @@ impl Period {
         self.from_ns <= other.until_ns && other.from_ns <= self.until_ns
     }
 
+    pub fn contains(self, ns: u64) -> bool {
+        (self.from_ns..=self.until_ns).contains(&ns)
+    }
+
     /// Returns this period extended by [`GRACE_NS`].
     pub fn with_grace(self) -> Period {
         Period { until_ns: self.until_ns.saturating_add(GRACE_NS), ..self }
     }
+}
+
+/// A number that the simulator reads from each instance after each turn.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Gauge {
+    /// 1 between the end of the startup and the start of the shutdown, and otherwise 0.
+    Running,
+    /// The term in which the instance holds the lease of its replica set, or 0 if it does not.
+    Lease,
+    /// The term in which the instance holds the lease of the ring, or 0 if it does not.
+    RingLease,
+    /// 1 if the instance's replica of the ring has this host as online, and otherwise 0.
+    Online(u16),
+    /// The time at which a link to the instance last failed.
+    LinkFailure,
+    /// A counter of the times that its replica has frozen, thawed, lost or gained a bucket.
+    Buckets,
+    /// The number of snapshots that the instance has taken from open transactions.
+    Revocations,
+    /// The bytes left before it may reject new rows. Only an instance with a low limit has this.
+    FreeMemory,
+}
+
+/// A request from one instance to another.
+#[derive(Clone, Copy, Debug)]
+struct Call {
+    sent_ns: u64,
+    caller: u16,
+    callee: u16,
+    /// The ID of the request, or `None` for a client connection that the caller opens.
+    id: Option<u64>,
 }
 
 /// The disturbances of a run so far.
@@ -56,24 +90,23 @@ impl Period {
 pub struct Disturbances {
     /// The periods in which the cluster was not steady, in order.
     pub faults: Vec<Period>,
-    /// The periods in which buckets were migrating, in order.
-    pub migrations: Vec<Period>,
+    /// The last time at which a bucket changed its owner or had none, if there is one.
+    pub last_migration_ns: Option<u64>,
     /// The first time at which a fault may have corrupted a file of a cold table, if any.
     pub cold_damage_ns: Option<u64>,
     pub lock_waits: LockWaits,
-    /// The times at which an instance, its leadership or a link to it has come or gone.
-    changes: Vec<(u64, u16)>,
-    /// The changes in the memory of each instance that has a low limit, as (time, host, free
-    /// bytes).
-    free_memory: Vec<(u64, u16, u64)>,
+    /// The values of each gauge of each instance, with the times at which they began, in order.
+    gauges: BTreeMap<(Gauge, u16), Vec<(u64, u64)>>,
     /// Each version of the catalog, with the time at which it was first seen, in order.
     catalog_versions: Vec<(CatalogVersion, u64)>,
     /// The periods in which each fault was active, with the leader that it targeted.
     active_faults: Vec<(Period, Fault, Option<u16>)>,
     /// The periods in which each instance was not steady.
     touches: Vec<(Period, u16)>,
-    /// The time, caller and callee of each request between instances, in order.
-    calls: Vec<(u64, u16, u16)>,
+    /// The requests between instances, in order.
+    calls: Vec<Call>,
+    /// The time at which the response arrived, by the caller and the ID of the request.
+    responses: BTreeMap<(u16, u64), u64>,
     /// Each instance, with each replica set that it has been in.
     members: BTreeSet<(u16, GroupId)>,
     /// The faults that may still have an effect, each with the leader that it targeted.
@@ -127,27 +160,36 @@ impl Disturbances {
         }
     }
 
-    /// Records that `host`, its leadership or a link to it has come or gone at `now_ns`.
-    pub fn record_change(&mut self, now_ns: u64, host: u16) {
-        self.changes.push((now_ns, host));
+    /// Records that `gauge` of `host` has `value` at `now_ns`.
+    pub fn set(&mut self, now_ns: u64, host: u16, gauge: Gauge, value: u64) {
+        let values = self.gauges.entry((gauge, host)).or_default();
+        if values.last().is_none_or(|(_, known)| *known != value) {
+            values.push((now_ns, value));
+        }
     }
 
-    /// Returns the last time by `until_ns` at which a call between `hosts` may have been cut short:
-    /// by a change of one of them, or by the start or the end of a fault.
-    pub fn last_change(&self, hosts: &[u16], until_ns: u64) -> Option<u64> {
-        let changes = self.changes.iter().filter(|(_, host)| hosts.contains(host));
-        let faults = self
-            .active_faults
-            .iter()
-            .filter(|(_, fault, leader)| may_affect(fault, *leader, hosts));
-        let ends = faults.flat_map(|(period, ..)| [period.from_ns, period.until_ns]);
-        changes.map(|(ns, _)| *ns).chain(ends).filter(|ns| *ns <= until_ns).max()
+    /// Returns the least value that `gauge` of one of `hosts` had `during` a period, if it had any.
+    pub fn least(&self, gauge: Gauge, hosts: &[u16], during: Period) -> Option<u64> {
+        let values = self.timelines(gauge, hosts).flat_map(|all| {
+            let first = all.partition_point(|(ns, _)| *ns < during.from_ns).saturating_sub(1);
+            all[first..].iter().take_while(|(ns, _)| *ns <= during.until_ns)
+        });
+        values.map(|(_, value)| *value).min()
     }
 
-    /// Returns the time until which one of `needed` has been unsteady or a link between `hosts` has
-    /// been cut, as far as that began by `until_ns`.
-    pub fn unavailable_until(&self, needed: &[u16], hosts: &[u16], until_ns: u64) -> Option<u64> {
-        let touches = self.touches.iter().filter(|(_, host)| needed.contains(host));
+    /// Returns whether `gauge` of one of `hosts` has changed `during` a period.
+    pub fn has_changed(&self, gauge: Gauge, hosts: &[u16], during: Period) -> bool {
+        self.timelines(gauge, hosts).flatten().any(|(ns, _)| during.contains(*ns))
+    }
+
+    fn timelines(&self, gauge: Gauge, hosts: &[u16]) -> impl Iterator<Item = &Vec<(u64, u64)>> {
+        hosts.iter().filter_map(move |host| self.gauges.get(&(gauge, *host)))
+    }
+
+    /// Returns the time until which `host` has been unsteady or a link between `hosts` has been
+    /// cut, as far as that began by `until_ns`.
+    pub fn unavailable_until(&self, host: u16, hosts: &[u16], until_ns: u64) -> Option<u64> {
+        let touches = self.touches.iter().filter(|(_, touched)| *touched == host);
         let cuts = self.active_faults.iter().filter(|(_, fault, leader)| {
             fault.kind.may_cut_links() && may_affect(fault, *leader, hosts)
         });
@@ -155,34 +197,31 @@ impl Disturbances {
         periods.filter(|period| period.from_ns <= until_ns).map(|period| period.until_ns).max()
     }
 
-    /// Records that `host` has `bytes` left at `now_ns`, before it may reject new rows.
-    pub fn record_free_memory(&mut self, now_ns: u64, host: u16, bytes: u64) {
-        let last = self.free_memory.iter().rfind(|(_, own, _)| *own == host);
-        if last.is_none_or(|(.., known)| *known != bytes) {
-            self.free_memory.push((now_ns, host, bytes));
+    pub fn record_call(&mut self, sent_ns: u64, caller: u16, callee: u16, id: Option<u64>) {
+        self.calls.push(Call { sent_ns, caller, callee, id });
+    }
+
+    /// Records that `host` receives `body` at `now_ns`, which ends a call if it is its result.
+    pub fn record_arrival(&mut self, now_ns: u64, host: u16, body: &Body) {
+        if let Body::Response(response) = body
+            && !matches!(response.kind, ResponseKind::StillRunning | ResponseKind::WrongBootId(_))
+        {
+            self.responses.entry((host, response.id)).or_insert(now_ns);
         }
     }
 
-    /// Returns the least free memory that one of `hosts` had `during` a period, or `None` if none
-    /// has a low limit.
-    pub fn least_free_memory(&self, hosts: &[u16], during: Period) -> Option<u64> {
-        let of_host = |host: &u16| {
-            let own = self.free_memory.iter().rev();
-            let own = own.filter(|(ns, own, _)| own == host && *ns <= during.until_ns);
-            let mut least: Option<u64> = None;
-            for (ns, _, bytes) in own {
-                least = Some(least.map_or(*bytes, |least| least.min(*bytes)));
-                if *ns < during.from_ns {
-                    break;
-                }
-            }
-            least
-        };
-        hosts.iter().filter_map(of_host).min()
+    fn calls(&self, during: Period) -> impl Iterator<Item = &Call> {
+        let first = self.calls.partition_point(|call| call.sent_ns < during.from_ns);
+        self.calls[first..].iter().take_while(move |call| call.sent_ns <= during.until_ns)
     }
 
-    pub fn record_call(&mut self, now_ns: u64, caller: u16, callee: u16) {
-        self.calls.push((now_ns, caller, callee));
+    /// Returns whether one of `hosts` has sent a request and then waited `wait_ns` for its response
+    /// in vain, all `during` a period.
+    pub fn has_unanswered_call(&self, hosts: &[u16], during: Period, wait_ns: u64) -> bool {
+        self.calls(during).filter(|call| hosts.contains(&call.caller)).any(|call| {
+            let arrival_ns = call.id.and_then(|id| self.responses.get(&(call.caller, id)));
+            call.sent_ns + wait_ns <= during.until_ns.min(arrival_ns.copied().unwrap_or(u64::MAX))
+        })
     }
 
     pub fn record_member(&mut self, host: u16, group: GroupId) {
@@ -197,14 +236,13 @@ impl Disturbances {
     /// Returns the instances on which a request to one of `hosts` may have depended `during` its
     /// transaction: these, the ones that they called directly or indirectly, and their replicas.
     pub fn participants(&self, mut hosts: BTreeSet<u16>, during: Period) -> Vec<u16> {
-        let first = self.calls.partition_point(|(at_ns, ..)| *at_ns < during.from_ns);
-        for (_, caller, callee) in
-            self.calls[first..].iter().take_while(|(at_ns, ..)| *at_ns <= during.until_ns)
-        {
-            hosts.extend(hosts.contains(caller).then_some(*callee));
+        for call in self.calls(during) {
+            hosts.extend(hosts.contains(&call.caller).then_some(call.callee));
         }
         let sets = self.members.iter().filter(|(host, _)| hosts.contains(host));
-        sets.flat_map(|(_, group)| self.members_of(*group)).chain(hosts.iter().copied()).collect()
+        let replicas: Vec<u16> = sets.flat_map(|(_, group)| self.members_of(*group)).collect();
+        hosts.extend(replicas);
+        hosts.into_iter().collect()
     }
 
     /// Returns the time until which faults have touched `hosts` or the links between them, as far
@@ -229,13 +267,18 @@ impl Disturbances {
         })
     }
 
+    /// Returns the time until which the faults of `kind` so far may have an effect, if any.
+    pub fn effective_until(&self, kind: FaultKind) -> Option<u64> {
+        let faults = self.active_faults.iter().filter(|(_, fault, _)| fault.kind == kind);
+        faults.map(|(period, ..)| period.with_grace().until_ns).max()
+    }
+
     /// Records that `host` does not serve at `now_ns`. Given `None`, only records that the cluster
     /// is not steady.
     pub fn instance_is_disturbed(&mut self, now_ns: u64, host: Option<u16>) {
         self.recent_instances.extend(host);
         if let Some(host) = host {
             self.touch(now_ns, host);
-            self.record_change(now_ns, host);
         }
         if self.faults.last().is_none_or(|last| last.until_ns != u64::MAX) {
             self.faults.push(Period { from_ns: now_ns, until_ns: u64::MAX });
@@ -264,21 +307,13 @@ impl Disturbances {
 
     /// Returns whether a change of the catalog was committed `during` a period.
     pub fn has_catalog_changed(&self, during: Period) -> bool {
-        self.catalog_versions.iter().any(|(_, ns)| (during.from_ns..=during.until_ns).contains(ns))
-    }
-
-    /// Records that a bucket changes its owner or has none at `now_ns`.
-    pub fn buckets_are_moving(&mut self, now_ns: u64) {
-        match self.migrations.last_mut() {
-            Some(last) if now_ns <= last.until_ns + MIGRATION_GAP_NS => last.until_ns = now_ns,
-            _ => self.migrations.push(Period { from_ns: now_ns, until_ns: now_ns }),
-        }
+        self.catalog_versions.iter().any(|(_, ns)| during.contains(*ns))
     }
 
     /// Returns whether the last migration ended at least `duration_ns` before the cluster was last
     /// steady.
     pub fn were_buckets_at_rest_for(&self, duration_ns: u64) -> bool {
-        self.migrations.last().is_none_or(|last| last.until_ns + duration_ns <= self.steady_ns)
+        self.last_migration_ns.is_none_or(|ns| ns + duration_ns <= self.steady_ns)
     }
 
     /// Returns whether a fault may have an effect now, and [`Disturbances::spares`] covers every

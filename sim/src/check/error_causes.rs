@@ -7,14 +7,16 @@
 //! | cause | explains |
 //! |---|---|
 //! | a fault or a change of leader that touched a participant | a lost connection, and any error after a long wait |
-//! | its start or end, just before or during the request | also an immediate 08007 or abort |
-//! | an instance that was not online just then | also an immediate abort of its own transactions |
-//! | a replica set that was unavailable just then | also an immediate 57P03 |
+//! | also, during the transaction, a restart, a change of lease, a failed link or an unanswered call | its abort |
+//! | the same during a request that commits a write | an immediate 08007 |
+//! | also an instance that a participant had as offline | the abort of its own transactions |
+//! | also a replica set without a leader, or known to be down | an immediate 57P03 that names it |
+//! | a snapshot that a participant revoked meanwhile, for lack of memory or by `buggify!` | an abort |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | a failure of the object store of backups | the 58030 that reports it |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener, and the loss of a transaction ID |
-//! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
+//! | a handover on a participant meanwhile, if it is disturbed or may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the named row or table | 40001, if the operation can conflict |
@@ -28,7 +30,8 @@
 //! The participants of a request are the instance that received it, the instances that this one has
 //! called during the transaction, directly or indirectly, and their replicas. A request that has
 //! waited long may have been queued after another one, and inherits its participants. A replica set
-//! that is known to be down is not called, so it also participates if the error names it.
+//! that is known to be down is not called, so it also participates if the error names it. Events
+//! are read from [gauges](Gauge) and messages, never from the code that raises the error.
 //!
 //! No fault explains the claim of a conflict: a row that an error names needs a writer, and a
 //! conflict that gives no [cause](Claim) is a failure. Faults of wall clocks explain
@@ -46,7 +49,7 @@ use basalt_core::base::GroupId;
 use basalt_core::runtime::probe;
 
 use super::conflict_evidence::{CYCLE, named_row};
-use super::disturbances::{Disturbances, GRACE_NS, Period};
+use super::disturbances::{Disturbances, GRACE_NS, Gauge, Period};
 use super::waivers::Waiver;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
@@ -71,6 +74,8 @@ pub const NO_LEADER: &str = "could not reach a leader of replica set ";
 /// The message for a transaction whose ID was taken for abandoned, and the table of such IDs.
 const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
 const ID_TABLE: &str = "of relation \"transaction_ids\"";
+/// The message for a statement whose row versions are gone.
+const TOO_OLD: &str = "snapshot too old";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
 
@@ -80,12 +85,6 @@ const SPREAD_HOPS: u64 = 20;
 /// `RELEASE_NS` plus `RELEASE_HOPS` times the largest latency.
 const RELEASE_NS: u64 = 500_000_000;
 const RELEASE_HOPS: u64 = 20;
-
-/// The coverage marks of the branches that take the snapshot from an open transaction.
-const REVOCATIONS: [&str; 2] = [
-    "transaction: aborted because its snapshot is too old",
-    "memory: old snapshots are revoked without need",
-];
 
 /// The start of the message of a statement that was canceled or has timed out.
 pub const CANCELED: &str = "57014 canceling statement";
@@ -126,10 +125,8 @@ pub struct ErrorCauses {
     pub is_interrupted: bool,
     /// The statement timeout of the clients with fixed operations, if they set one.
     pub statement_timeout_ms: Option<u64>,
-    /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
+    /// Whether `buggify!` is enabled, which can revoke snapshots without need.
     pub buggify: bool,
-    /// Whether the run has reached one of the [`REVOCATIONS`].
-    pub has_revoked_snapshots: bool,
     pub has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     pub has_impatient_moves: bool,
@@ -142,6 +139,7 @@ pub struct ErrorCauses {
     /// Whether a client sets a statement timeout in order to probe a replica set that is down.
     pub has_catalog_outage: bool,
     pub latency_ns: u64,
+    pub election_ns: u64,
     /// The time within which every instance notices a change of leader or a failure.
     pub notice_ns: u64,
     /// How long a disturbance may have aftereffects: a failover, and the resolution of the
@@ -186,9 +184,6 @@ impl ErrorCauses {
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
             statement_timeout_ms: options.timeout_ms,
             buggify: plan.has(Feature::Buggify),
-            has_revoked_snapshots: probe::marks_reached()
-                .keys()
-                .any(|mark| REVOCATIONS.contains(mark)),
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
             has_flushes: [Limit::FlushBytes, Limit::DeferBytes]
@@ -200,6 +195,7 @@ impl ErrorCauses {
             has_recovery: plan.has(Feature::QuorumLoss),
             has_catalog_outage: plan.has(Feature::CatalogOutage),
             latency_ns,
+            election_ns: plan.election_ms() * 1_000_000,
             requests,
         }
     }
@@ -305,14 +301,37 @@ impl ErrorCauses {
         touched_ns.is_some_and(|ns| ns.saturating_add(self.grace_ns) >= from_ns)
     }
 
-    /// Returns the time until which `request` may have found no leader of the replica set that its
-    /// error names, or else of one of its `participants`.
-    fn unavailable_until(&self, request: &RequestRecord, participants: &[u16]) -> Option<u64> {
-        let needed = match named_group(request) {
-            Some(group) => self.disturbances.members_of(group).chain([request.node]).collect(),
-            None => participants.to_vec(),
-        };
-        self.disturbances.unavailable_until(&needed, participants, request.until_ns)
+    /// Returns whether one of `hosts` has, `during` a period, started or stopped, gained or lost a
+    /// lease, lost a link, or waited for a response for about as long as a failover takes.
+    fn is_cut_off(&self, hosts: &[u16], during: Period) -> bool {
+        let gauges = [Gauge::Running, Gauge::Lease, Gauge::RingLease, Gauge::LinkFailure];
+        gauges.into_iter().any(|gauge| self.disturbances.has_changed(gauge, hosts, during))
+            || self.disturbances.has_unanswered_call(hosts, during, self.election_ns / 2)
+    }
+
+    /// Returns whether one of `observers` has taken `host` for offline `during` a period.
+    fn is_offline(&self, host: u16, observers: &[u16], during: Period) -> bool {
+        self.disturbances.least(Gauge::Online(host), observers, during) == Some(0)
+    }
+
+    /// Returns whether `host` was not steady, or a link between `linked` was cut, `during` a period
+    /// or too shortly before it for everyone to know better.
+    fn is_unavailable(&self, host: u16, linked: &[u16], during: Period) -> bool {
+        let until_ns = self.disturbances.unavailable_until(host, linked, during.until_ns);
+        until_ns.is_some_and(|ns| ns.saturating_add(self.notice_ns) >= during.from_ns)
+    }
+
+    /// Returns whether the replica set `group` had no leader at some time during the transaction of
+    /// `request`, or is not called because it lacks an online majority or no member responds.
+    fn is_leaderless(&self, group: GroupId, request: &RequestRecord) -> bool {
+        let (node, during) = (request.node, request_period(request));
+        let members: Vec<u16> = self.disturbances.members_of(group).collect();
+        let leads = |host: &u16| self.disturbances.least(Gauge::Lease, &[*host], during) > Some(0);
+        let offline = members.iter().filter(|host| self.is_offline(**host, &[node], during));
+        !members.iter().any(leads)
+            || 2 * offline.count() >= members.len()
+            || !members.contains(&node)
+                && members.iter().all(|host| self.is_unavailable(*host, &[*host, node], during))
     }
 
     /// Returns whether another transaction may have been writing or locking the row that `error`
@@ -393,19 +412,20 @@ impl ErrorCauses {
         })
     }
 
+    /// Returns whether `request` has outlasted the `timeout_ms` that derives from those of the
+    /// instances. That is never so in a plan without faults.
+    fn has_waited(&self, request: &RequestRecord, timeout_ms: fn(ServerTimeouts) -> u64) -> bool {
+        let waited_ms = (request.until_ns - request.sent_ns) / 1_000_000;
+        self.timeouts.is_some_and(|timeouts| waited_ms >= timeout_ms(timeouts))
+    }
+
     /// Returns the most specific cause of the `error` of `request`, or `None` if it has none.
     fn cause_of(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> Option<Waiver> {
         let (code, during) = (error.split(' ').next().unwrap_or_default(), request_period(request));
-        let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
-        let is_slow =
-            self.timeouts.is_some_and(|of| lasted_ms >= of.leader_wait_ms / LEADER_WAIT_DIVISOR);
+        let waiting = Period { from_ns: request.sent_ns, ..during };
+        let is_slow = self.has_waited(request, |of| of.leader_wait_ms / LEADER_WAIT_DIVISOR);
         let participants = self.participants(request, is_slow);
         let is_disturbed = self.is_disturbed(request, code, &participants);
-        let is_recent = |ns: Option<u64>| {
-            ns.is_some_and(|ns| ns.saturating_add(self.notice_ns) >= during.from_ns)
-        };
-        let follows_change =
-            || is_recent(self.disturbances.last_change(&participants, during.until_ns));
         let is_commit_interrupted = || {
             self.is_interrupted(request, faults)
                 && (matches!(request.op, None | Some(Op::Database { .. }))
@@ -423,15 +443,23 @@ impl ErrorCauses {
             _ if error.starts_with(CANCELED) => {
                 return self.is_canceled(request, faults).then_some(Waiver::Interruption);
             }
-            "08007" if request.op.is_some_and(is_query) || self.is_read_only(request) => false,
+            "08007" if !may_commit(request) || self.is_read_only(request) => false,
             // An instance refuses logins as soon as it is told to stop, while it may still lead.
             "57P03" if error.ends_with(SHUTTING_DOWN) => {
-                is_recent(self.disturbances.touched_until(&[request.node], during.until_ns))
+                let touched_ns = self.disturbances.touched_until(&[request.node], during.until_ns);
+                touched_ns.is_some_and(|ns| ns.saturating_add(self.notice_ns) >= during.from_ns)
             }
             // A request waits for a leader, unless it is known that there is none.
-            "57P03" if !is_slow => is_recent(self.unavailable_until(request, &participants)),
+            "57P03" if !is_slow => match named_group(request) {
+                Some(group) => is_disturbed && self.is_leaderless(group, request),
+                None => participants
+                    .iter()
+                    .any(|host| self.is_unavailable(*host, &participants, during)),
+            },
             // A caller waits for its response, unless something ends the call.
-            "08007" if !is_slow && !is_commit_interrupted() => follows_change(),
+            "08007" if !is_slow && !is_commit_interrupted() => {
+                is_disturbed && self.is_cut_off(&participants, waiting)
+            }
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
@@ -439,7 +467,7 @@ impl ErrorCauses {
                 return Some(Waiver::ResourceLimit);
             }
             "53200" if matches!(self.tight_limit, None | Some(TightLimit::Rows)) => {
-                let free = self.disturbances.least_free_memory(&participants, during);
+                let free = self.disturbances.least(Gauge::FreeMemory, &participants, during);
                 let is_short = free.is_some_and(|free| free <= requested_bytes(error));
                 return is_short.then_some(Waiver::ResourceLimit);
             }
@@ -456,13 +484,7 @@ impl ErrorCauses {
                 return Some(Waiver::ResourceLimit);
             }
             _ if CONFLICTS.contains(&code) => {
-                // A replica can lag, and lose its snapshots, for as long as it is disturbed.
-                // The transactions of an instance are aborted until it is online.
-                let offline =
-                    self.disturbances.unavailable_until(&[request.node], &[], during.until_ns);
-                let is_sudden = !is_slow && !self.has_follower_reads && !is_recent(offline);
-                let is_disturbed = is_disturbed && (!is_sudden || follows_change());
-                return self.cause_of_conflict(request, error, is_disturbed, faults);
+                return self.cause_of_conflict(request, error, &participants, faults);
             }
             // The workload itself checks that another client has claimed the lock.
             "55P03" if request.text.ends_with("nowait") => return Some(Waiver::Conflict),
@@ -482,13 +504,43 @@ impl ErrorCauses {
         is_excused_by_fault.then_some(Waiver::Fault)
     }
 
-    /// Returns the cause of a serialization failure or a deadlock. `is_disturbed` is whether a
-    /// fault may have aborted the transaction.
+    /// Returns the cause for which the `participants` of `request` may have lost its transaction,
+    /// whatever the other clients did.
+    fn cause_of_abort(&self, request: &RequestRecord, participants: &[u16]) -> Option<Waiver> {
+        let (log, during) = (&self.disturbances, request_period(request));
+        // Leaders abort the transactions of an instance that is offline, or whose link has been
+        // down for two election timeouts. A follower loses its snapshots while it catches up.
+        let lately =
+            Period { from_ns: during.from_ns.saturating_sub(2 * self.election_ns), ..during };
+        let may_use_follower =
+            self.has_follower_reads && request.op.map_or(self.is_read_only(request), Op::is_read);
+        let is_cut_off = self.is_cut_off(participants, during)
+            || self.is_offline(request.node, participants, during)
+            || may_use_follower
+                && participants.iter().any(|host| self.is_unavailable(*host, &[], during))
+            || log.has_changed(Gauge::LinkFailure, &[request.node], lately);
+        // The snapshot of a single statement is not counted when it is revoked.
+        let is_revoked = log.has_changed(Gauge::Revocations, participants, during)
+            || request.error.as_ref().is_some_and(|error| error.contains(TOO_OLD));
+        let is_short = log.least(Gauge::FreeMemory, participants, during) == Some(0);
+        let is_disturbed = self.is_disturbed(request, "40001", participants);
+        if self.has_impatient_moves && log.has_changed(Gauge::Buckets, participants, during) {
+            Some(Waiver::Migration)
+        } else if is_disturbed && is_cut_off {
+            Some(Waiver::Fault)
+        } else if is_revoked && (self.buggify || is_short) {
+            Some(Waiver::SnapshotTooOld)
+        } else {
+            self.has_waited(request, |timeouts| timeouts.in_doubt_ms).then_some(Waiver::Timeout)
+        }
+    }
+
+    /// Returns the cause of a serialization failure or a deadlock.
     fn cause_of_conflict(
         &self,
         request: &RequestRecord,
         error: &str,
-        is_disturbed: bool,
+        participants: &[u16],
         faults: &[Period],
     ) -> Option<Waiver> {
         let during = request_period(request);
@@ -499,44 +551,30 @@ impl ErrorCauses {
             let unlikely_path = self.buggify.then_some(Waiver::SnapshotTooOld);
             return follows_fault.then_some(Waiver::Fault).or(unlikely_path);
         }
-        let migrations = || self.disturbances.migrations.iter();
-        // The server retries a single statement on one replica set for as long as it takes.
-        let can_abort = self.has_several_sets
-            || request
-                .op
-                .is_none_or(|op| op.is_multi_statement() || matches!(op, Op::Message { .. }));
-        let is_flushed =
-            self.has_flushes && (error.contains("flushed") || error.contains("snapshot too old"));
+        let (claim, is_read_only) = (Claim::of(error), self.is_read_only(request));
+        match claim {
+            Claim::Nothing if !self.has_recovery => return None,
+            Claim::Cycle if !self.disturbances.lock_waits.confirms(error, during) => return None,
+            Claim::Move => return self.cause_of_move(request, participants),
+            Claim::Loss => {
+                // A global snapshot is lost if a table changes between its two steps.
+                let is_outdated = (is_read_only || request.workload.is_copy())
+                    && self.disturbances.has_catalog_changed(during);
+                let schema_change = is_outdated.then_some(Waiver::SchemaChange);
+                return self.cause_of_abort(request, participants).or(schema_change);
+            }
+            _ => {}
+        }
+        let is_flushed = self.has_flushes && (error.contains("flushed") || error.contains(TOO_OLD));
         // A snapshot that was taken while any schema change was committing can neither be kept nor
         // outlive a conflict. The workers of subscriptions change the catalog without any client's
         // request.
         let has_lost_snapshot = || {
-            (overlaps_write && (named_row(error).is_some() || self.is_read_only(request))
+            (overlaps_write && (named_row(error).is_some() || is_read_only)
                 || error.contains("while a schema change was committing"))
                 && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
                     || self.disturbances.has_catalog_changed(during))
         };
-        let claim = Claim::of(error);
-        let is_founded = match claim {
-            Claim::Nothing => self.has_recovery,
-            Claim::Cycle => self.disturbances.lock_waits.confirms(error, during),
-            Claim::Move => {
-                self.has_recovery
-                    || self.has_several_sets
-                        && migrations().any(|of| of.with_grace().overlaps(during))
-            }
-            Claim::Write | Claim::Loss | Claim::Other => true,
-        };
-        if !is_founded {
-            return None;
-        }
-        let is_unfounded = named_row(error).is_some() && !overlaps_write;
-        let is_read_only = self.is_read_only(request);
-        // Only a schema change or a copy reports a conflict in the catalog as a loss or a move.
-        let blames_schema = !matches!(claim, Claim::Loss | Claim::Move)
-            || request.workload.is_copy()
-            || self.changes_catalog(request);
-        let is_injected = self.buggify && (claim != Claim::Loss || self.has_revoked_snapshots);
         if overlaps_write
             && !is_read_only
             && matches!(claim, Claim::Write | Claim::Cycle)
@@ -548,27 +586,31 @@ impl ErrorCauses {
             })
         {
             Some(Waiver::Conflict)
-        } else if blames_schema && self.overlaps_schema_change(request, faults)
-            || has_lost_snapshot()
-        {
+        } else if self.overlaps_schema_change(request, faults) || has_lost_snapshot() {
             Some(Waiver::SchemaChange)
-        } else if self.has_impatient_moves
-            && migrations().any(|of| of.with_grace().overlaps(during))
-        {
-            Some(Waiver::Migration)
-        } else if is_unfounded {
-            None
-        } else if is_disturbed {
-            Some(Waiver::Fault)
-        } else if can_abort
-            && (is_injected
-                || self.tight_limit == Some(TightLimit::Rows)
-                || is_flushed && overlaps_write)
-        {
+        } else if named_row(error).is_some() && !overlaps_write {
+            // A row that migrates gets a new stamp.
+            self.cause_of_move(request, participants).filter(|cause| *cause == Waiver::Migration)
+        } else if is_flushed && overlaps_write {
             Some(Waiver::SnapshotTooOld)
         } else {
-            let lasted_ms = (during.until_ns - during.from_ns) / 1_000_000;
-            (lasted_ms >= self.timeouts?.in_doubt_ms).then_some(Waiver::Timeout)
+            self.cause_of_abort(request, participants)
+        }
+    }
+
+    /// Returns why a handover has not waited for `request`, or `None` if none of its `participants`
+    /// has frozen, lost or gained a bucket meanwhile.
+    fn cause_of_move(&self, request: &RequestRecord, participants: &[u16]) -> Option<Waiver> {
+        let mut during = request_period(request);
+        // A read on a follower is not rerouted if the bucket map was stale.
+        let stale_ns = if self.has_follower_reads { self.notice_ns } else { 0 };
+        during.from_ns = during.from_ns.saturating_sub(stale_ns);
+        if !self.disturbances.has_changed(Gauge::Buckets, participants, during) {
+            None
+        } else if self.has_impatient_moves {
+            Some(Waiver::Migration)
+        } else {
+            self.is_disturbed(request, "40001", participants).then_some(Waiver::Fault)
         }
     }
 
@@ -666,9 +708,14 @@ fn may_write_row(op: Op, table: &str, key: u64) -> bool {
     }
 }
 
-/// Returns whether `op` is a single query, which has nothing to commit.
-fn is_query(op: Op) -> bool {
-    matches!(op, Op::Read { .. } | Op::StaleRead { .. } | Op::BankRead | Op::BulkRead)
+/// Returns whether `request` may commit a write, rather than read or continue a transaction block.
+fn may_commit(request: &RequestRecord) -> bool {
+    let is_in_block = request.from_ns < request.sent_ns;
+    match request.op {
+        Some(op) => writes_or_locks(op),
+        None if is_in_block => request.text.to_lowercase().contains("commit"),
+        None => may_write(&request.text),
+    }
 }
 
 fn writes_or_locks(op: Op) -> bool {

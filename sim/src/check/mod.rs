@@ -36,7 +36,7 @@ use basalt_core::views::sim_view::MemoryView;
 use crate::clock::Clock;
 use crate::node::GroupView;
 use crate::workload::History;
-pub use disturbances::{Disturbances, Period, SERVING_NS_MAX, is_unavailability};
+pub use disturbances::{Disturbances, Gauge, Period, SERVING_NS_MAX, is_unavailability};
 pub use error_causes::{ErrorCauses, INVENTED, OFFERS};
 pub use success_rates::SuccessRates;
 pub use waivers::{Waiver, Waivers};

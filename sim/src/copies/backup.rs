@@ -67,11 +67,13 @@ pub(super) async fn run(
             mode = std::mem::replace(&mut next_mode, Mode::Incremental);
         }
         let options = Options { mode, starts_over: rng.below(6) == 0 };
+        let began_ns = source.session.now_ns();
         let done = back_up(&mut source, &mut store, options).await;
-        let may_have_lost_slots = source.session.may_have_lost_slots();
+        // A job replaces a slot that was lost earlier, so it fails only if it loses its own.
+        let may_have_lost_slot = source.session.may_have_lost_slot(began_ns);
         source.check(done.map(drop).or_else(|error| match error.state {
             SqlState::IoError | KILLED => Ok(()),
-            state if SLOT_LOST.contains(&state) && may_have_lost_slots => Ok(()),
+            state if SLOT_LOST.contains(&state) && may_have_lost_slot => Ok(()),
             _ => Err(error),
         }))?;
         source.session.sleep(rng.below(SECOND_NS / 2)).await?;
@@ -340,7 +342,7 @@ impl environment::Session for Source {
 
     fn report(&mut self, progress: Progress<'_>) {
         if let Progress::Abandoned { backup, cause } = progress
-            && !self.session.may_have_lost_slots()
+            && !self.session.may_have_lost_slot(0)
         {
             self.abandoned.push((backup.to_owned(), cause.to_string()));
         }

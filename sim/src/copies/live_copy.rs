@@ -187,7 +187,7 @@ impl Operator {
                 self.relay().await?;
             }
             match self.ask_source(&progress).await?.value() {
-                Some("lost") if self.session.may_have_lost_slots() => return Ok(false),
+                Some("lost") if self.session.may_have_lost_slot(0) => return Ok(false),
                 Some("passed") if self.ask_copy(IS_OPEN)?.as_deref() == Some("t") => {
                     return Ok(true);
                 }

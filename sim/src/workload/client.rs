@@ -67,8 +67,8 @@ pub struct ClusterView {
     pub is_quiet: bool,
     /// Whether exactly one replica set is down, and the others have had time to notice.
     pub is_outage: bool,
-    /// Whether a fault has had an effect that can invalidate replication slots.
-    pub may_have_lost_slots: bool,
+    /// The last time at which a fault may have invalidated replication slots, if there is one.
+    pub slots_at_risk_ns: Option<u64>,
     /// The number of operations that a worker may still start, or `None` if there is no limit yet.
     pub operations_left: Option<usize>,
 }
@@ -101,6 +101,8 @@ pub struct RequestRecord {
     pub text: String,
     /// The time at which the request's transaction began.
     pub from_ns: u64,
+    /// The time at which the request itself was sent.
+    pub sent_ns: u64,
     pub until_ns: u64,
     /// The time at which the last answered request was sent. A connection can break unnoticed.
     pub last_answered_ns: u64,

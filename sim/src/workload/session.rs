@@ -162,8 +162,9 @@ impl Session {
         self.link.borrow().view.is_after_faults
     }
 
-    pub fn may_have_lost_slots(&self) -> bool {
-        self.link.borrow().view.may_have_lost_slots
+    /// Returns whether a fault may have invalidated a slot that was created after `since_ns`.
+    pub fn may_have_lost_slot(&self, since_ns: u64) -> bool {
+        self.link.borrow().view.slots_at_risk_ns >= Some(since_ns)
     }
 
     pub fn is_connected(&self) -> bool {
@@ -189,6 +190,7 @@ impl Session {
             op: None,
             text: text.to_owned(),
             from_ns,
+            sent_ns: from_ns,
             until_ns: self.now_ns(),
             last_answered_ns: self.last_answered_ns,
             error,
@@ -522,6 +524,7 @@ impl Session {
             .map(|lost| lost.reason.clone())
             .filter(|reason| reason != TIMED_OUT || timeout_ns >= self.reply_timeout_ns);
         let record = RequestRecord {
+            sent_ns,
             is_abandoned: lost.is_some_and(|lost| lost.is_ambiguous),
             // A rollback outside a block only cleans up after an interruption.
             ends_transaction: self.block_start_ns.is_none()

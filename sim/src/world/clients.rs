@@ -177,8 +177,10 @@ impl World<'_> {
             is_outage,
             // A replica set discards its changes when its disk is full, and a recovery cannot tell
             // whether it has lost any.
-            may_have_lost_slots: self.has_filled_disk
-                || self.coverage.count(FaultKind::QuorumLoss) > 0,
+            slots_at_risk_ns: match self.coverage.count(FaultKind::QuorumLoss) {
+                0 => self.disturbances.effective_until(FaultKind::DiskFull),
+                _ => Some(u64::MAX),
+            },
             operations_left: self.recovery.operations_left,
         }
     }

@@ -8,8 +8,9 @@ use basalt_core::base::{GroupId, LogIndex};
 use super::phases::Phase;
 use super::{SAMPLE_NS, World};
 use crate::basalt::Basalt;
-use crate::check::{Check, SERVING_NS_MAX, is_unavailability};
+use crate::check::{Check, Gauge, SERVING_NS_MAX, is_unavailability};
 use crate::feature::Feature;
+use crate::node::GroupView;
 use crate::plan::{Limit, NodeTier};
 use crate::workload::{Op, Outcome, Wait};
 
@@ -27,6 +28,9 @@ const FREEZE_HOPS: u64 = 16;
 /// How long a freeze counts as a migration in progress. The end of one is not observed if its
 /// source's leader crashes.
 const FREEZE_OBSERVED_NS: u64 = 5_000_000_000;
+/// The share of its limit that an instance must use before it rejects rows. It does so at 85%, but
+/// also counts memory that it has promised, or that is freed within the turn.
+const USABLE_MEMORY_PERCENT: u64 = 70;
 
 impl World<'_> {
     /// Records the active faults in the disturbance log.
@@ -50,10 +54,28 @@ impl World<'_> {
         }
     }
 
-    /// Records that `host`, its leadership or a link to it has come or gone.
-    pub(super) fn observe_change(&mut self, host: u16) {
-        if self.expects_disturbances() {
-            self.disturbances.record_change(self.now_ns, host);
+    /// Records the gauges of `host`, which has just finished a turn.
+    pub(super) fn read_gauges(&mut self, host: u16, has_new_ring_entries: bool) {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(instance) = machine.process.as_ref().map(|process| &process.node.instance) else {
+            return;
+        };
+        let mut set = |gauge, value| self.disturbances.set(self.now_ns, host, gauge, value);
+        let leased_term = |view: &GroupView| view.lease_until.map_or(0, |_| view.term.0);
+        for view in machine.views.iter().filter(|view| !view.member.is_witness()) {
+            let gauge = if view.group == GroupId::RING { Gauge::RingLease } else { Gauge::Lease };
+            set(gauge, leased_term(view));
+        }
+        for other in self.hosts.iter().filter(|_| has_new_ring_entries) {
+            let is_online = other.views.first().is_some_and(|view| instance.is_online(view.member));
+            set(Gauge::Online(other.config.node), is_online.into());
+        }
+        set(Gauge::Running, instance.is_running().into());
+        set(Gauge::Buckets, instance.ownership_version().unwrap_or(0));
+        set(Gauge::Revocations, instance.snapshot_revocations());
+        if machine.config.limits.contains_key(&Limit::MemoryBytes) {
+            let usable = instance.memory_view().limit * USABLE_MEMORY_PERCENT / 100;
+            set(Gauge::FreeMemory, usable.saturating_sub(instance.counted_bytes()));
         }
     }
 
@@ -81,7 +103,7 @@ impl World<'_> {
         let is_frozen =
             self.monitor.handovers.has_freeze_since(self.now_ns.saturating_sub(FREEZE_OBSERVED_NS));
         if is_frozen || self.monitor.ownership.has_unowned_buckets() {
-            self.disturbances.buckets_are_moving(self.now_ns);
+            self.disturbances.last_migration_ns = Some(self.now_ns);
         }
         for host in 0..self.hosts.len() {
             let Some(group) = self.hosts[host].replica_set() else { continue };

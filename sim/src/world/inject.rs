@@ -242,7 +242,6 @@ impl World<'_> {
             }
             kind if kind.area() == FaultArea::Operator => self.make_mistake(node, fault),
             FaultKind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
-            FaultKind::DiskFull => self.has_filled_disk = true,
             FaultKind::ProcessWiped | FaultKind::QuorumLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);

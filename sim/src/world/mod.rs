@@ -215,8 +215,6 @@ pub struct World<'a> {
     armed_steps: Vec<ArmedStep>,
     watched_calls: Vec<WatchedCall>,
     pub disturbances: Disturbances,
-    /// Whether a fault has filled a disk.
-    has_filled_disk: bool,
     /// The highest commit index of each group at the last periodic state check.
     sampled_commits: BTreeMap<GroupId, LogIndex>,
     /// The value of [`Plan::is_dense`], which every turn needs.
@@ -319,7 +317,6 @@ impl<'a> World<'a> {
             checkpoints: Vec::new(),
             recorder,
             operator: operator::Operator::default(),
-            has_filled_disk: false,
             by_address,
             effects: Vec::new(),
             encoded: Vec::new(),

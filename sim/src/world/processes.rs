@@ -5,7 +5,7 @@ use basalt_core::runtime::{DiskErrorKind, Event, PeerAddr, StopReason};
 use super::host::Process;
 use super::{SimEvent, World};
 use crate::basalt::Basalt;
-use crate::check::Check;
+use crate::check::{Check, Gauge};
 use crate::disk::PowerLoss;
 use crate::faults::{Damage, FaultArea, FaultKind};
 
@@ -73,6 +73,9 @@ impl World<'_> {
         }
         if was_running {
             self.observe_disturbed(Some(host));
+            for gauge in [Gauge::Running, Gauge::Lease, Gauge::RingLease] {
+                self.disturbances.set(self.now_ns, host, gauge, 0);
+            }
             self.monitor.process_ended(host);
             self.network.process_ended(self.now_ns, host, power.is_some(), &mut self.queue);
             self.close_connections_of(host, power.is_some());
@@ -87,11 +90,6 @@ impl World<'_> {
         self.log(format!("{name} stops: {reason:?}"));
         if self.replace_refused_release(host, &reason) {
             return;
-        }
-        if reason == StopReason::Expelled {
-            // The instance gives up its calls when it learns of that, and exits a little later.
-            const EXIT_NS: u64 = 200_000_000;
-            self.disturbances.record_change(self.now_ns.saturating_sub(EXIT_NS), host);
         }
         let is_explained = self.explains_stop(host, &reason);
         self.kill(host, None);

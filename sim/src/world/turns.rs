@@ -2,6 +2,7 @@
 
 use basalt_core::Msg;
 use basalt_core::base::OpId;
+use basalt_core::message::Body;
 use basalt_core::runtime::{Effect, Event, Lane, PeerAddr};
 use bytes::Bytes;
 
@@ -11,19 +12,16 @@ use super::power_loss::IoPoint;
 use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
+use crate::check::Gauge;
 use crate::faults::steps::ProtocolStep;
 use crate::heap;
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::GroupView;
-use crate::plan::Limit;
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
 const TURN_NS: u64 = 3_000;
 const EVENT_NS: u64 = 1_500;
-/// The share of its limit that an instance must use before it rejects rows. It does so at 85%, but
-/// also counts memory that it has promised, or that is freed within the turn.
-const USABLE_MEMORY_PERCENT: u64 = 70;
 
 impl World<'_> {
     /// Adds an event to the inbox of the process on `host`. The event is dropped if no process is
@@ -88,6 +86,9 @@ impl World<'_> {
                 InboxItem::Message { from, wire } => {
                     self.trace.peer_event(now, &from, &wire);
                     let msg = Msg::decode(wire).expect("an undamaged message decodes");
+                    Basalt::for_each_body(&msg, &mut |body| {
+                        self.disturbances.record_arrival(self.now_ns, host, body);
+                    });
                     Event::Peer { from, msg }
                 }
             };
@@ -129,6 +130,8 @@ impl World<'_> {
         let log_end = |views: &[GroupView]| views.last().map(|view| view.last);
         let led = |views: &[GroupView]| views.iter().filter(|view| view.is_leader).count();
         let (before, led_before) = (log_end(&machine.views), led(&machine.views));
+        let ring_applied = |views: &[GroupView]| views.first().map(|view| view.applied);
+        let applied_before = ring_applied(&machine.views);
         machine.views.clear();
         process.node.instance.members(now, &mut |view| machine.views.push(view));
         let degraded = machine.views.iter().find(|view| view.is_degraded);
@@ -138,12 +141,7 @@ impl World<'_> {
         }
         if !machine.views.is_empty() {
             let led_now = led(&machine.views);
-            if machine.config.limits.contains_key(&Limit::MemoryBytes) {
-                let instance = &process.node.instance;
-                let usable = instance.memory_view().limit * USABLE_MEMORY_PERCENT / 100;
-                let free = usable.saturating_sub(instance.counted_bytes());
-                self.disturbances.record_free_memory(self.now_ns, host, free);
-            }
+            let has_new_ring_entries = ring_applied(&machine.views) != applied_before;
             self.disturbances.lock_waits.observe(self.now_ns, host, &process.node.instance);
             self.logged_writes.observe(&machine.views, &process.node.instance);
             self.monitor.observe(
@@ -155,17 +153,15 @@ impl World<'_> {
             );
             self.take_failure();
             self.observe_leases(host);
+            self.read_gauges(host, has_new_ring_entries);
             self.check_freezes();
-            if led_now != led_before {
-                self.observe_change(host);
-            }
             if before.is_none() {
                 self.trigger_chained_fault(host, ProtocolStep::Restart);
             } else if led_now > led_before {
                 self.trigger_chained_fault(host, ProtocolStep::Election);
             }
             if self.monitor.ownership.changed_ns == self.now_ns {
-                self.disturbances.buckets_are_moving(self.now_ns);
+                self.disturbances.last_migration_ns = Some(self.now_ns);
             }
         }
     }
@@ -219,9 +215,11 @@ impl World<'_> {
             return self.operator_receives(msg);
         };
         self.disturbances.record_catalog(self.now_ns, msg.catalog);
-        if Basalt::is_call(msg) {
-            self.disturbances.record_call(self.now_ns, host, to);
-        }
+        Basalt::for_each_body(msg, &mut |body| {
+            if let Body::Request(request) = body {
+                self.disturbances.record_call(self.now_ns, host, to, Some(request.id));
+            }
+        });
         let bytes = Bytes::copy_from_slice(&self.encoded);
         match self.trigger_step_fault(Transmission { from: host, to, at_ns }, msg) {
             Some(arrival_ns) => {
@@ -328,7 +326,7 @@ impl World<'_> {
             LinkOutcome::Down => {
                 let peer = address(to);
                 self.observe_touched(self.now_ns, to);
-                self.observe_change(to);
+                self.disturbances.set(self.now_ns, to, Gauge::LinkFailure, self.now_ns);
                 self.deliver(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {

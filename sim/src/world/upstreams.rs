@@ -118,7 +118,7 @@ impl World<'_> {
         let (id, waiting, unread) = (UPSTREAM | number, Some(number), Vec::new());
         *free = Some(Upstream { host, id, is_open: false, is_closed: false, waiting, unread });
         // `CREATE SUBSCRIPTION` fails if a fault touches the instance to which it connects.
-        self.disturbances.record_call(self.now_ns, host, node);
+        self.disturbances.record_call(self.now_ns, host, node, None);
         self.perform_action(client, ClientAction::Connect { node, has_password: false });
         self.perform_action(client, ClientAction::WakeAt(self.now_ns + CONNECT_TIMEOUT_NS));
         true

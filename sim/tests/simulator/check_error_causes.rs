@@ -1,6 +1,8 @@
 //! Tests of [`basalt_sim::check::error_causes`].
 
 use basalt_core::base::GroupId;
+use basalt_core::message::{Body, Response, ResponseKind};
+use basalt_sim::check::Gauge;
 use basalt_sim::check::conflict_evidence::CYCLE;
 use basalt_sim::check::error_causes::*;
 use basalt_sim::faults::FaultKind;
@@ -11,6 +13,7 @@ use basalt_sim::workload::{
 
 const SECOND_NS: u64 = 1_000_000_000;
 const CONFLICT: &str = "40001 A row of relation \"t\" was changed";
+const LOST: &str = INVENTED[2].0;
 const WRITE: Op = Op::Write { key: 1, value: 2 };
 
 fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
@@ -30,6 +33,7 @@ fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
             op: Some(*op),
             text: String::new(),
             from_ns,
+            sent_ns: from_ns,
             until_ns: from_ns + 1_000_000,
             last_answered_ns,
             error,
@@ -58,6 +62,7 @@ fn after_fault_at(second: u64) -> ErrorCauses {
     let mut causes =
         ErrorCauses { notice_ns: SECOND_NS, grace_ns: 2 * SECOND_NS, ..ErrorCauses::default() };
     causes.disturbances.instance_is_disturbed(second * SECOND_NS, Some(0));
+    causes.disturbances.set(second * SECOND_NS, 0, Gauge::Lease, 0);
     causes.disturbances.cluster_is_steady((second + 1) * SECOND_NS);
     causes
 }
@@ -66,8 +71,8 @@ fn after_fault_at(second: u64) -> ErrorCauses {
 fn tight_limit_explains_only_its_own_errors() {
     let with = |limit| {
         let mut causes = ErrorCauses { tight_limit: Some(limit), ..ErrorCauses::default() };
-        causes.disturbances.record_free_memory(0, 0, 0);
-        causes.disturbances.record_free_memory(SECOND_NS, 0, 500);
+        causes.disturbances.set(0, 0, Gauge::FreeMemory, 0);
+        causes.disturbances.set(SECOND_NS, 0, Gauge::FreeMemory, 500);
         causes
     };
     let refused = |bytes| failed(2, WRITE, &format!("53200 9 bytes are in use; {bytes} more"));
@@ -127,10 +132,8 @@ fn conflict_needs_a_concurrent_writer_and_spares_readers() {
 fn fault_explains_unknown_outcomes_only_around_its_time() {
     let causes = after_fault_at(10);
     let unknown = |second, error: &str| (second, WRITE, Outcome::Info(error.to_owned()));
-    assert!(accepts(&causes, &[unknown(11, "08007 unknown")]));
-    assert!(!accepts(&causes, &[unknown(12, "08007 unknown")]));
-    assert!(!accepts(&causes, &[unknown(5, "08007 unknown")]));
-    assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
+    let is_explained = |second| accepts(&causes, &[unknown(second, "08007 unknown")]);
+    assert_eq!([9, 10, 11].map(is_explained), [false, true, false]);
     assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
     assert!(!accepts(&causes, &[done(19, WRITE), unknown(20, "connection closed")]));
 }
@@ -151,12 +154,23 @@ fn fault_explains_neither_a_cancellation_nor_the_unknown_outcome_of_a_query() {
 }
 
 #[test]
-fn transaction_can_be_lost_for_as_long_as_its_instance_is_offline() {
-    let mut causes = ErrorCauses::default();
-    causes.disturbances.instance_is_disturbed(0, Some(0));
-    causes.disturbances.cluster_is_steady(20 * SECOND_NS);
-    let lost = |second| failed(second, Op::BankRead, "40001 the leader changed or the snapshot");
-    assert!(accepts(&causes, &[lost(10)]) && !accepts(&causes, &[lost(21)]));
+fn abort_needs_an_event_during_its_transaction() {
+    let mut causes = ErrorCauses { election_ns: 1_000, ..ErrorCauses::default() };
+    let log = &mut causes.disturbances;
+    log.instance_is_disturbed(0, Some(0));
+    log.set(SECOND_NS + 1, 0, Gauge::Lease, 7);
+    log.set(3 * SECOND_NS, 0, Gauge::Online(0), 0);
+    log.set(4 * SECOND_NS - 1, 0, Gauge::Online(0), 1);
+    log.record_call(5 * SECOND_NS, 0, 1, Some(5));
+    log.record_call(6 * SECOND_NS, 0, 1, Some(6));
+    let response = Body::Response(Response { id: 6, kind: ResponseKind::Done });
+    log.record_arrival(6 * SECOND_NS + 1, 0, &response);
+    log.set(7 * SECOND_NS, 0, Gauge::Revocations, 1);
+    let explained = |causes: &ErrorCauses| -> Vec<u64> {
+        (0..9).filter(|second| accepts(causes, &[failed(*second, Op::BankRead, LOST)])).collect()
+    };
+    assert_eq!(explained(&causes), [1, 3, 5]);
+    assert_eq!(explained(&ErrorCauses { buggify: true, ..causes }), [1, 3, 5, 7]);
 }
 
 #[test]
@@ -180,13 +194,16 @@ fn fault_explains_only_the_errors_of_its_participants() {
     for host in 0..4 {
         causes.disturbances.record_member(host, GroupId(1 + u64::from(host.min(2))));
     }
-    let blames =
-        |set| accepts(&causes, &[(5, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}{set}")))]);
-    assert!(blames(3) && !blames(2));
-    causes.disturbances.record_call(4 * SECOND_NS, 0, 3);
-    causes.disturbances.record_call(5 * SECOND_NS, 0, 1);
+    causes.disturbances.set(0, 2, Gauge::Lease, 1);
+    causes.disturbances.set(6 * SECOND_NS, 2, Gauge::Lease, 0);
+    let blames = |at, set| {
+        accepts(&causes, &[(at, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}{set}")))])
+    };
+    assert!(blames(6, 3) && !blames(6, 2) && !blames(5, 3));
+    causes.disturbances.record_call(4 * SECOND_NS, 0, 3, None);
+    causes.disturbances.record_call(5 * SECOND_NS, 0, 1, None);
     assert!(!is_explained(&causes));
-    causes.disturbances.record_call(5 * SECOND_NS, 1, 2);
+    causes.disturbances.record_call(5 * SECOND_NS, 1, 2, None);
     assert!(is_explained(&causes));
 }
 
@@ -229,11 +246,12 @@ fn only_corruption_explains_corrupt_data() {
 #[test]
 fn only_an_impatient_migration_explains_conflicts() {
     let mut causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
-    causes.disturbances.buckets_are_moving(10 * SECOND_NS);
+    causes.disturbances.set(11 * SECOND_NS, 0, Gauge::Buckets, 1);
     assert!(!accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
     let misrouted = format!("40001 {}", basalt_core::base::SqlError::bucket_not_owned().message);
     assert!(!accepts(&causes, &[done(11, WRITE), failed(11, WRITE, &misrouted)]));
     causes.has_impatient_moves = true;
-    assert!(accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
+    let is_explained = |second| accepts(&causes, &[failed(second, Op::Snapshot, INVENTED[1].0)]);
+    assert_eq!([10, 11, 12].map(is_explained), [false, true, false]);
     assert!(!accepts(&causes, &[(11, WRITE, Outcome::Info("08007 unknown".to_owned()))]));
 }

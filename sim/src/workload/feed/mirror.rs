@@ -92,7 +92,7 @@ impl Operator {
             let checked = names.iter().try_for_each(|name| check_table(&tables, name));
             checked.map_err(|problem| Problem::Feed(format!("in the mirror, {problem}")))?;
             // The history ends soon after the faults, and a lost slot leaves a gap in it.
-            if self.session.view().healthy_since_ns.is_none() && !self.session.may_have_lost_slots()
+            if self.session.view().healthy_since_ns.is_none() && !self.session.may_have_lost_slot(0)
             {
                 for name in names {
                     let rows = tables.iter().filter(|((table, _), _)| *table == name);
@@ -121,7 +121,7 @@ impl Operator {
                 return Ok(true);
             };
             let error = self.last_error().await?;
-            if self.session.may_have_lost_slots() && error.contains(SLOT_LOST) {
+            if self.session.may_have_lost_slot(0) && error.contains(SLOT_LOST) {
                 return Ok(false);
             }
             if self.session.back_off(&mut retries, "to mirror").await.is_err() {
@@ -146,7 +146,7 @@ impl Operator {
         loop {
             match self.last_error().await? {
                 error if error.contains(CONFLICT) => break,
-                error if self.session.may_have_lost_slots() && error.contains(SLOT_LOST) => {
+                error if self.session.may_have_lost_slot(0) && error.contains(SLOT_LOST) => {
                     return Ok(());
                 }
                 error => {

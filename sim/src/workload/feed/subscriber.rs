@@ -48,6 +48,8 @@ struct Subscriber {
     received: u64,
     /// The position of the slot's snapshot.
     first_position: u64,
+    /// The time at which the creation of the slot began.
+    created_ns: u64,
     committed: SharedHistory,
 }
 
@@ -110,11 +112,13 @@ pub async fn run(
         history,
         received: 0,
         first_position: 0,
+        created_ns: 0,
         committed,
     };
     let prefix = format!("subscriber{number}_");
     for generation in 0.. {
         subscriber.slot = format!("{prefix}{generation}");
+        subscriber.created_ns = subscriber.session.now_ns();
         if subscriber.copy().await? && subscriber.follow().await? {
             break;
         }
@@ -233,7 +237,8 @@ impl Subscriber {
         let reply = match self.session.send(&self.session.simple_query(&peek)).await? {
             Ok(reply) if reply.error.is_none() => reply,
             Ok(reply)
-                if self.session.may_have_lost_slots() && reply.sqlstate() == Some(SLOT_LOST) =>
+                if self.session.may_have_lost_slot(self.created_ns)
+                    && reply.sqlstate() == Some(SLOT_LOST) =>
             {
                 return Ok(End::SlotLost);
             }
@@ -274,7 +279,7 @@ impl Subscriber {
             Some(other) => return Err(Problem::Feed(format!("the stream ended with {other:?}"))),
         };
         match error.code() {
-            SLOT_LOST if self.session.may_have_lost_slots() => Ok(End::SlotLost),
+            SLOT_LOST if self.session.may_have_lost_slot(self.created_ns) => Ok(End::SlotLost),
             state if RETRYABLE.contains(&state) => {
                 // The check of errors demands a disk that has failed, or a damaged file.
                 let is_from_disk = matches!(state, "58030" | "XX001");
