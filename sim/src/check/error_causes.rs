@@ -713,7 +713,11 @@ fn may_commit(request: &RequestRecord) -> bool {
     let is_in_block = request.from_ns < request.sent_ns;
     match request.op {
         Some(op) => writes_or_locks(op),
-        None if is_in_block => request.text.to_lowercase().contains("commit"),
+        // Slots and sequences change at once, whatever becomes of the block.
+        None if is_in_block => {
+            let text = request.text.to_lowercase();
+            ["commit", "_slot", "setval"].iter().any(|word| text.contains(word))
+        }
         None => may_write(&request.text),
     }
 }
