@@ -746,6 +746,10 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        let is_cast_row = |expr| is_row_or_its_cast(expr) && row_fields(expr).is_none();
+        if is_row_or_its_cast(input) && (is_cast_row(input) || list.iter().any(is_cast_row)) {
+            return self.cast_row_in_list(input, list, negated, at);
+        }
         if row_fields(input).is_some() {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
@@ -785,6 +789,43 @@ impl Binder<'_> {
             *array = self.evaluated_once(std::mem::replace(array, Expr::bool(true)), at)?;
         }
         Ok(condition)
+    }
+
+    /// Binds `input [NOT] IN (list)` for a row constructor, where it or an item has a cast.
+    ///
+    /// PostgreSQL's `transformAExprIn` puts several items without columns into an array, and so
+    /// compares them as composite values, whose NULLs are equal. It compares any other row
+    /// constructor field by field, in spite of the cast.
+    fn cast_row_in_list(
+        &mut self,
+        input: &ast::Expr,
+        list: &[ast::Expr],
+        negated: bool,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let input = self.operand(input, at)?;
+        let items = list.iter().map(|item| self.operand(item, at));
+        let items = items.collect::<SqlResult<Vec<Expr>>>()?;
+        let has_array = items.iter().filter(|item| !item.reads_columns()).count() > 1;
+        let (mut any, mut composites) = (Vec::new(), Vec::new());
+        for (written, item) in list.iter().zip(items) {
+            let is_by_field = is_row_or_its_cast(written) && (item.reads_columns() || !has_array);
+            match (&input, item) {
+                (Expr::Row { fields: left, .. }, Expr::Row { fields: right, .. })
+                    if is_by_field =>
+                {
+                    check_same_width(left.len(), right.len())?;
+                    let pairs = left.iter().cloned().zip(right);
+                    let equal = pairs.map(|(left, right)| self.exprs.binary("=", left, right));
+                    any.push(Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?));
+                }
+                (_, item) => composites.push(item),
+            }
+        }
+        if !composites.is_empty() {
+            any.push(self.exprs.in_list(input, composites, false)?);
+        }
+        if negated { self.exprs.not(Expr::or(any)) } else { Ok(Expr::or(any)) }
     }
 
     fn between(
@@ -1005,4 +1046,12 @@ impl Binder<'_> {
 /// Returns whether `expr` is `ARRAY[]`, or consists of such constructors.
 fn is_empty_array(expr: &ast::Expr) -> bool {
     matches!(expr.without_parens(), ast::Expr::Array(parts) if parts.iter().all(is_empty_array))
+}
+
+/// Returns whether `expr` is a row constructor with several fields, or a cast of one.
+fn is_row_or_its_cast(expr: &ast::Expr) -> bool {
+    match expr {
+        ast::Expr::Nested(expr) | ast::Expr::Cast { expr, .. } => is_row_or_its_cast(expr),
+        _ => row_fields(expr).is_some(),
+    }
 }
