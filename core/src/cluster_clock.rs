@@ -145,7 +145,7 @@ struct Sample {
     /// The leader's monotonic time at which the reading arrived.
     arrived_us: i64,
     /// Whether two readings have arrived about as far apart as they were taken. Until then, all of
-    /// them may have waited in a queue, so the sample must not change a time that is already known.
+    /// them may have waited in a queue, so the sample must not move the cluster's time.
     is_confirmed: bool,
 }
 
@@ -188,9 +188,13 @@ impl ClockSamples {
         is_reporting: impl Fn(InstanceId) -> bool,
     ) {
         let samples = self.samples.iter().filter(|(id, _)| is_reporting(**id));
-        let is_known = clock.is_agreed();
-        let samples =
-            samples.map(|(_, sample)| sample).filter(|sample| sample.is_confirmed || !is_known);
+        // A start need not wait for confirmations if the clocks are close to the leader's own.
+        let own = (!clock.is_agreed()).then(|| epoch_of(clock.local));
+        let is_usable = |sample: &&Sample| {
+            let epoch = sample.to_leader(sample.reading.local_epoch);
+            sample.is_confirmed || own.is_some_and(|own| own.abs_diff(epoch) <= CORRECTION_US)
+        };
+        let samples = samples.map(|(_, sample)| sample).filter(is_usable);
         let mut epochs: Vec<i64> =
             samples.clone().map(|sample| sample.to_leader(sample.reading.local_epoch)).collect();
         if epochs.len() < quorum {

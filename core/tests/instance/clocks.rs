@@ -123,6 +123,20 @@ fn first_reports_that_were_delayed_change_no_clock() {
 }
 
 #[test]
+fn delayed_reports_do_not_set_the_first_time() {
+    let (mut samples, mut clock) = (ClockSamples::default(), ClusterClock::default());
+    let now = Now { mono: Mono(9_000 * MS), wall: Wall(EPOCH_US + 9_000_000) };
+    clock.advance(now);
+    samples.record(InstanceId(1), clock.reading(), now.mono);
+    samples.record(InstanceId(2), ClockReading { mono_us: 7_000_000, ..clock.reading() }, now.mono);
+    samples.agree(&mut clock, 2, |_| true);
+    assert!(!clock.is_agreed());
+    samples.record(InstanceId(3), clock.reading(), now.mono);
+    samples.agree(&mut clock, 2, |_| true);
+    assert!(clock.is_agreed() && clock.offset_us() == 0);
+}
+
+#[test]
 fn delayed_reports_do_not_set_the_time_back() {
     let (mut samples, mut clock) = (ClockSamples::default(), ClusterClock::default());
     let epoch = EPOCH_US.cast_signed();
