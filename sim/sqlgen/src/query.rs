@@ -65,7 +65,7 @@ impl Generator<'_> {
         let visible = self.ctes.len();
         let with =
             if depth > 0 && self.rng.percent(12) { self.with(depth - 1) } else { Tree::empty() };
-        let body = if depth > 0 && self.rng.percent(15) {
+        let body = if depth > 0 && self.rng.percent(if self.is_plain { 25 } else { 15 }) {
             let operators =
                 ["union", "union all", "intersect", "except", "intersect all", "except all"];
             let operator = *self.rng.pick(&operators);

@@ -386,9 +386,7 @@ impl ErrorCauses {
 
     /// Returns whether a client may have canceled `request`, or it has outlasted its own timeout.
     fn is_canceled(&self, request: &RequestRecord, faults: &[Period]) -> bool {
-        let cancels = |other: &RequestRecord| {
-            matches!(other.op, Some(Op::Cancel { .. })) || other.text.contains("pg_cancel_backend")
-        };
+        let cancels = |other: &RequestRecord| matches!(other.op, Some(Op::Cancel { .. }));
         let sets_timeout = |own: &RequestRecord| {
             own.client == request.client && own.text.contains("statement_timeout")
         };
@@ -398,7 +396,9 @@ impl ErrorCauses {
             2 * lasted_ms >= timeout_ms
                 || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
         };
-        self.concurrent(request, self.notice_ns, faults).any(cancels)
+        // A signal has arrived by the time of its reply, unless a fault delays it.
+        let lag_ns = if self.timeouts.is_some() { self.notice_ns } else { 0 };
+        self.concurrent(request, lag_ns, faults).any(cancels)
             || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
             || request.op.is_none() && self.requests.iter().any(sets_timeout)
     }

@@ -39,13 +39,18 @@ const COLD_PROGRAMS_PERCENT: usize = 40;
 /// paths need a table with few properties, and interactions need one with many.
 const PROPERTY_PERCENTS: [usize; 4] = [4, 12, 24, 48];
 
-/// Generates a program with about `length` transactions and none of the `omitted` kinds. The
-/// statements that create the first types, routines and tables cannot be omitted.
+/// Generates a program with about `length` transactions, and then as many queries. It has none of
+/// the `omitted` kinds, apart from the statements that create the first types, routines and tables.
 pub fn generate(rng: SeededRng, length: usize, omitted: &BTreeSet<Kind>) -> Program {
     let mut builder = Builder::new(rng, omitted);
     builder.add_opening();
     for _ in 0..length {
         builder.add_transaction();
+    }
+    // The optimizer has far more cases than any other part, and a query needs no audit.
+    for _ in (0..length).filter(|_| !omitted.contains(&Kind::Query)) {
+        let query = builder.read_or_write(Kind::Query).into_iter().flatten();
+        builder.transactions.extend(query.map(Transaction::Single));
     }
     Program { transactions: builder.transactions }
 }

@@ -95,7 +95,8 @@ impl Builder {
     pub fn bindings(&mut self, table: &Relation) -> Option<Bindings> {
         let columns = || table.columns.iter();
         let column = self.rng.choose(columns().filter(|column| !column.is_key))?;
-        let integer = self.rng.choose(columns().filter(|column| is_integer(column)))?;
+        let integer = self.rng.choose(columns().skip(1).filter(|column| is_integer(column)));
+        let integer = integer.filter(|_| self.rng.percent(75)).unwrap_or(&table.columns[0]);
         let others = self.model.relations.iter();
         let other =
             self.rng.choose(others.filter(|other| other.is_table() && !other.is_large()))?;

@@ -173,6 +173,10 @@ select [[x.id, noted(x.id) from $TABLE as x where $KEY;;count(*) from $TABLE as 
 insert into $TABLE ($COLUMNS) select [[x.id % 24 + 24;;x.id + 1]]$REST from $TABLE as x where $KEY
     order by x.id [[;;on conflict do nothing;;on conflict do nothing]] [[;;returning id]]
 
+--: insert-select
+insert into $TABLE (id, $INTEGER) select x.id + 24, [[x.id;;x.id % 5]] from $OTHER as x
+    where [[x.id between 1 and $NUMBER;;x.id between 20 and 24]]
+
 --: row-assignment
 update $TABLE as x set ($COLUMN) = (select y.$COLUMN from $TABLE as y where y.id = x.id + 1)
     where $KEY [[;;returning x.id, x.$COLUMN]]
