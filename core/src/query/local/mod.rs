@@ -157,6 +157,11 @@ pub async fn run(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> Option<StatementResult> {
+    // An abandoned attempt of `try_run` may have filled this turn, which then has no room for the
+    // first time slice.
+    if instance.borrow().env.scheduler.is_turn_full() {
+        wait::next_turn(instance).await;
+    }
     let mut allowance = instance.borrow().env.wait_allowance();
     let mut exclusive = None;
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
