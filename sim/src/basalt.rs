@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_core::base::format::FormatRange;
-use basalt_core::base::{BucketId, DatabaseId, GroupId};
+use basalt_core::base::{BucketId, DatabaseId, GroupId, TierBuckets};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::message::{
@@ -143,12 +143,18 @@ impl Basalt {
     pub fn bucket_of(identity: &NodeConfig, has_homes: bool, op: Op) -> Option<BucketId> {
         let (Op::Read { key } | Op::Write { key, .. }) = op else { return None };
         let key = Datum::Int8(key as i64);
+        bucket::bucket_of(&[(SqlType::Int8, &key)], Basalt::table_buckets(identity, has_homes)?)
+            .ok()
+    }
+
+    /// Returns the buckets of the default database's home if `has_homes`, or else of its tier.
+    pub fn table_buckets(identity: &NodeConfig, has_homes: bool) -> Option<TierBuckets> {
         let bucket_count = Some(limits(identity).buckets);
         let definition = TierDefinition { bucket_count, ..TierDefinition::default() };
         let tiers =
             tiers::bootstrap("default", &[("default".to_owned(), definition)].into()).ok()?;
         let home = tiers["default"].home_of(DatabaseId::DEFAULT).filter(|_| has_homes);
-        bucket::bucket_of(&[(SqlType::Int8, &key)], home.unwrap_or(tiers["default"].buckets)).ok()
+        Some(home.unwrap_or(tiers["default"].buckets))
     }
 }
 

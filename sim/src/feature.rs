@@ -94,6 +94,7 @@ features! {
         Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
         Loads "loads" 5 [] "a table that is truncated and loaded again while it is read";
         HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";
+        Ballast "ballast" 10 [Mistakes] "large rows that fill the memory, and are then deleted";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
     Faults {
@@ -114,7 +115,7 @@ features! {
         Moves "moves" 20 [Sharded] "continuous bucket migration";
         Outage "outage" 5 [] "a replica set or a minority that is down for most of the run";
         TierOutage "tier-outage" 3 [Tiers] "snapshots of one tier while another one is down";
-        CatalogOutage "catalog-outage" 25 [Paced Programs Sharded] "DDL while a replica set is down";
+        CatalogOutage "catalog-outage" 2 [Paced Programs Sharded Homes] "DDL while a replica set is down";
         QuorumLoss "quorum-loss" 5 [EvenReplicas] "the loss of half of the disks, and a recovery";
         SiteLoss "site-loss" 7 [Arbiter] "the loss of a site, with a bound on the outage";
         Permanent "permanent" 22 [Paced Replicated] "a minority failure that never heals";
@@ -218,6 +219,12 @@ impl Feature {
             // The checks of these families assume that nothing else fails.
             (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
             (CatalogOutage, _) if other.is_workload() => other != Programs,
+            // Other workloads would lack memory, or run for all of the long fault phase.
+            (Ballast, _) if other.is_workload() || other.is_copy() => true,
+            // These need a home that moves only for lack of memory, and the current format.
+            (Ballast | CatalogOutage, SpreadHome | Upgrade) => true,
+            // Its rows must count toward the memory of one tier, and take few messages and turns.
+            (Ballast, ColdTables | QuerySpills | Tiers | Arbiter | Paced | SmallSlices) => true,
             (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.

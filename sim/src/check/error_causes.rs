@@ -680,7 +680,7 @@ fn named_group(request: &RequestRecord) -> Option<GroupId> {
 
 /// Returns the bytes that the 53200 `error` says were requested, or 0 if it does not say.
 fn requested_bytes(error: &str) -> u64 {
-    let rest = error.split_once("in use; ").or(error.split_once("needs about "));
+    let rest = error.split_once("in use, and ").or(error.split_once("needs about "));
     rest.and_then(|(_, rest)| rest.split(' ').next()?.parse().ok()).unwrap_or(0)
 }
 

@@ -80,15 +80,21 @@ pub fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
         }
     }
     let of = |dimension| move |feature: Feature| feature.dimension() == dimension;
+    // These exclude most others, so that a later draw would hardly ever allow them.
+    selection.draw(|feature| matches!(feature, Ballast | CatalogOutage), false, 1, rng);
     selection.draw(of(Dimension::Mode), false, usize::MAX, rng);
     selection.draw(Feature::is_workload, true, WORKLOADS_MAX, rng);
     selection.draw(of(Dimension::Faults), true, FAULT_FAMILIES_MAX, rng);
     let has_any =
         |features: &[Feature]| features.iter().any(|feature| selection.chosen.contains(feature));
     // These faults need a second instance of either kind.
-    if has_any(&[Network, Membership, Steps, Delays, Outage]) && !has_any(&[Sharded, Replicated]) {
+    if has_any(&[Network, Membership, Steps, Delays, Outage, Ballast])
+        && !has_any(&[Sharded, Replicated])
+    {
+        // Most of the mistakes that go with ballast need replicas.
+        let is_replicated = (rng.below(3) == 0) != has_any(&[Ballast]);
         let [first, second] =
-            if rng.below(3) == 0 { [Replicated, Sharded] } else { [Sharded, Replicated] };
+            if is_replicated { [Replicated, Sharded] } else { [Sharded, Replicated] };
         if !selection.add(first) {
             selection.add(second);
         }

@@ -68,6 +68,7 @@ pub fn generate(recipe: &Recipe, seed: u64) -> Result<Plan, String> {
     follower_reads::add_to(&mut plan, &mut root.fork("followers"));
     cold_tables::add_to(&mut plan, &mut root.fork("cold"));
     limits::fit_to_clients(&mut plan, &mut root.fork("connections"));
+    mistakes::fit_to_ballast(&mut plan, &mut root.fork("ballast"));
     Ok(plan)
 }
 

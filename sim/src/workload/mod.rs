@@ -13,7 +13,6 @@
 //! - [`hot_spots`]: clients whose load makes buckets move.
 //! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
-//! - [`operator`]: a client that requests checkpoints and limits the rate of copies.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -36,7 +35,6 @@ pub mod multi_statement;
 mod notifications;
 pub mod op;
 pub mod operations;
-pub mod operator;
 pub mod outbox;
 pub mod pg;
 pub mod program;

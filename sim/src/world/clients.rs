@@ -1,6 +1,6 @@
 //! Starts the clients of each phase, and connects them to the simulation.
 
-use super::{SimEvent, World};
+use super::{SimEvent, World, operator};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
@@ -9,7 +9,7 @@ use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
     Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, loads,
-    locks, operator, outbox, program, shared,
+    locks, outbox, program, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -42,6 +42,7 @@ impl World<'_> {
             .chain(expiry::installer(plan, rng()))
             .chain(hot_spots::installer(plan, rng()))
             .chain(loads::installer(plan, rng()))
+            .chain(operator::ballast::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
     }
@@ -64,9 +65,7 @@ impl World<'_> {
         all.extend(
             plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
         );
-        all.extend(
-            plan.has(Feature::Controls).then(|| operator::client(plan, root.fork("operator"))),
-        );
+        all.extend(operator::clients(plan, root));
         all.extend(greedy::client(plan, root.fork("greedy"), false));
         all.extend(greedy::client(plan, root.fork("hoarder"), true));
         let first_id = (self.endpoints.len() + all.len()) as u16;

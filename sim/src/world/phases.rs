@@ -186,7 +186,11 @@ impl World<'_> {
                 self.fail_liveness("the cluster did not form")
             }
             Phase::Chaos if chaos_for_ns >= chaos_ns => self.begin_heal(),
-            Phase::Heal if all_done && self.is_recovered() => self.begin_final_writes(),
+            Phase::Heal if all_done && self.is_recovered() => {
+                if !self.start_crowd() {
+                    self.begin_final_writes();
+                }
+            }
             Phase::Heal if chaos_for_ns >= heal_ns => {
                 self.fail_liveness("clients or instances did not finish after healing");
             }
@@ -562,7 +566,7 @@ impl World<'_> {
             excess = excess.or(found.map(|found| (host.config.node, *found)));
         }
         let is_late = self.now_ns >= since_ns + QUIESCE_MAX_NS;
-        match (excess, self.straggler(), self.lasting_alert()) {
+        match (excess, self.straggler(), self.lasting_trouble()) {
             (Some((node, (name, value, bound))), ..) if is_late => {
                 let process = self.hosts[usize::from(node)].process.as_ref();
                 let activity = process
@@ -575,8 +579,8 @@ impl World<'_> {
             (None, Some(straggler), _) if is_late => {
                 self.fail_liveness(&format!("replicas did not converge when idle: {straggler}"));
             }
-            (None, None, Some(alert)) if is_late => {
-                self.fail(Check::Reports, format!("a healthy cluster still reports: {alert}"));
+            (None, None, Some(trouble)) if is_late => {
+                self.fail(Check::Reports, format!("in a healthy cluster: {trouble}"));
             }
             (None, None, None) => {
                 self.phase = Phase::Over;

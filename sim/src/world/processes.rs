@@ -154,9 +154,7 @@ impl World<'_> {
                     [FaultKind::Expel, FaultKind::LateJoin, FaultKind::ProcessMoved];
                 fault.kind.damage() != Damage::None || membership_faults.contains(&fault.kind)
             }),
-            StopReason::OutOfMemory => {
-                self.hosts[usize::from(host)].config.limits != self.plan.limits
-            }
+            StopReason::OutOfMemory => self.has_lowered_limit(host),
             _ => true,
         }
     }

@@ -175,7 +175,7 @@ impl World<'_> {
                     }
                     Effect::Wake { at } => wake = Some(at),
                     // The entry that crossed a lowered limit can be in a snapshot.
-                    Effect::Stop(StopReason::OutOfMemory) if self.is_out_of_memory(host) => {
+                    Effect::Stop(StopReason::OutOfMemory) if self.has_lowered_limit(host) => {
                         return ShadowOutcome::TooSmall;
                     }
                     Effect::Stop(reason) => return ShadowOutcome::Stopped(format!("{reason:?}")),

@@ -75,7 +75,7 @@ fn tight_limit_explains_only_its_own_errors() {
         causes.disturbances.set(SECOND_NS, 0, Gauge::FreeMemory, 500);
         causes
     };
-    let refused = |bytes| failed(2, WRITE, &format!("53200 9 bytes are in use; {bytes} more"));
+    let refused = |bytes| failed(2, WRITE, &format!("53200 9 bytes are in use, and {bytes} more"));
     assert!(accepts(&with(TightLimit::Rows), &[refused(600)]));
     assert!(!accepts(&with(TightLimit::Rows), &[refused(400)]));
     assert!(!accepts(&ErrorCauses::default(), &[failed(0, WRITE, "53200")]));

@@ -109,6 +109,8 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves], 0),
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify], 17),
     ("governor: buckets move by load", &[HotSpots, Paced], 1),
+    ("operator: a replica set is expelled although its rows fit nowhere", &[Ballast, Sharded], 0),
+    ("operator: a superuser logs in to a full instance", &[FewConnections, Calm], 0),
     ("copy: rows are loaded directly", &[Loads], 0),
     ("expiry: a row cannot be deleted", &[Expiry, Paced], 0),
     ("relay: envelope forwarded", &[Mixed, Permanent], 10),
@@ -129,6 +131,13 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
 #[test]
 fn cursor_of_a_delegated_query_is_opened_by_its_session() {
     let plan: Plan = serde_json::from_str(include_str!("plans/delegated_cursor.json")).unwrap();
+    assert_eq!(run(&plan).failure, None);
+}
+
+/// Runs a shrunk plan in which a scan of large rows exceeds the budget of its first attempt.
+#[test]
+fn abandoned_attempt_is_repeated_in_a_later_turn() {
+    let plan: Plan = serde_json::from_str(include_str!("plans/abandoned_attempt.json")).unwrap();
     assert_eq!(run(&plan).failure, None);
 }
 

@@ -25,7 +25,6 @@ const TRANSACTIONS_AFTER_FAULTS: usize = 4;
 /// Returns a client for each program of `plan`.
 pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
     let Some(sql) = &plan.sql else { return Vec::new() };
-    let has_home = plan.has(Feature::Homes) && !plan.has(Feature::SpreadHome);
     let start = |(number, program): (u64, &Program)| {
         Client::new(
             plan,
@@ -38,9 +37,8 @@ pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
                     session.reply_timeout_ns = sql.reply_timeout_ms * 1_000_000;
                 }
                 let (markers, hang_up_percent) = (sql.markers, sql.hang_up_percent);
-                let is_cut = !plan.faults.is_empty() && !sql.checks_outage;
                 let transactions_after_faults =
-                    if is_cut { TRANSACTIONS_AFTER_FAULTS } else { usize::MAX };
+                    if plan.faults.is_empty() { usize::MAX } else { TRANSACTIONS_AFTER_FAULTS };
                 let runner = Runner {
                     session,
                     markers,
@@ -48,7 +46,7 @@ pub fn clients(plan: &Plan, root: &Rng) -> Vec<Client> {
                     last_marker: 0,
                     transactions_after_faults,
                 };
-                runner.run(program.clone(), (sql.checks_outage && number == 0).then_some(has_home))
+                runner.run(program.clone(), sql.checks_outage && number == 0)
             },
         )
     };
@@ -65,13 +63,13 @@ struct Runner {
 }
 
 impl Runner {
-    /// Runs `program`, after the check of an outage if `outage` has the argument for it.
-    async fn run(mut self, program: Program, outage: Option<bool>) -> Result<(), Problem> {
+    /// Runs `program`, after the check of an outage if `checks_outage` is set.
+    async fn run(mut self, program: Program, checks_outage: bool) -> Result<(), Problem> {
         for request in self.session.namespace.database_setup() {
             self.session.require(&request).await?;
         }
-        if let Some(has_home) = outage {
-            outage::check(&mut self.session, has_home).await?;
+        if checks_outage {
+            outage::check(&mut self.session).await?;
         }
         let mut left_after_faults = self.transactions_after_faults;
         for transaction in &program.transactions {

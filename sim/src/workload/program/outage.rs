@@ -23,12 +23,13 @@ const ALTER: &str = "alter table harness_app_.spread add column added int4 defau
 const IS_ALTERED: &str = "select count(*) = 1 from pg_attribute \
                           where attrelid = 'harness_app_.spread'::regclass and attname = 'added'";
 /// The statements that need no replica set.
-const CATALOG_ONLY: [&str; 6] = [
+const CATALOG_ONLY: [&str; 7] = [
     "create view harness_app_.keys as select id from harness_app_.spread",
     "comment on view harness_app_.keys is 'created during an outage'",
     "grant select on harness_app_.keys to public",
     "create function harness_app_.one() returns int4 language sql as 'select 1'",
     "create table harness_app_.created (id int4 primary key)",
+    "create table harness_app_.sharded (id int4 primary key) distributed by (id)",
     "create temporary table created (id int4 primary key)",
 ];
 
@@ -44,8 +45,8 @@ const HOME_ONLY: [&str; 6] = [
 ];
 
 /// Waits for the plan's outage, tests the cluster during it, and waits for the recovery. Checks
-/// nothing if the outage ends early. `has_home` tells whether new tables go to one replica set.
-pub async fn check(session: &mut Session, has_home: bool) -> Result<(), Problem> {
+/// nothing if the outage ends early.
+pub async fn check(session: &mut Session) -> Result<(), Problem> {
     let namespace = session.namespace.clone();
     for text in SETUP {
         session.require(&namespace.request(text)).await?;
@@ -62,7 +63,7 @@ pub async fn check(session: &mut Session, has_home: bool) -> Result<(), Problem>
         }
     }
     required.extend(CATALOG_ONLY.map(|text| namespace.request(text)));
-    if has_home && succeeds(session, &namespace.request(READ_HOME)).await?.is_ok() {
+    if succeeds(session, &namespace.request(READ_HOME)).await?.is_ok() {
         required.extend(HOME_ONLY.map(|text| session.request(&namespace.request(text).text)));
     }
     session.require(&namespace.request(TIMEOUT)).await?;

@@ -9,6 +9,7 @@ use basalt_core::message::Body;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::feature::Feature;
+use crate::plan::Limit;
 use crate::workload::hot_spots::PERIOD_SECONDS;
 use crate::world::World;
 use crate::world::phases::Phase;
@@ -19,7 +20,11 @@ const INTERVAL_SAMPLES: u64 = 12;
 impl World<'_> {
     /// Sends a random instance the commands that are due.
     pub(super) fn control_when_due(&mut self) {
-        if self.phase != Phase::Chaos || !self.samples.is_multiple_of(INTERVAL_SAMPLES) {
+        if self.phase != Phase::Chaos {
+            return;
+        }
+        self.promote_smallest_replica();
+        if !self.samples.is_multiple_of(INTERVAL_SAMPLES) {
             return;
         }
         let mut rng = self.root.fork(&format!("control/{}", self.samples));
@@ -36,6 +41,16 @@ impl World<'_> {
             } else {
                 self.command(host, Basalt::promotion);
             }
+        }
+    }
+
+    /// Promotes a follower whose memory limit has been lowered, if the clients accept a leader that
+    /// lacks memory. The command must be refused, or the leader be replaced once it is full.
+    fn promote_smallest_replica(&mut self) {
+        let Some(usual) = self.plan.limits.get(&Limit::MemoryBytes) else { return };
+        let small = self.hosts.iter().find(|host| host.config.limits[&Limit::MemoryBytes] < *usual);
+        if let Some(host) = small.filter(|_| self.samples.is_multiple_of(2)) {
+            self.command(host.config.node, Basalt::promotion);
         }
     }
 

@@ -7,24 +7,32 @@
 //! | `stamps` | sets one clock days ahead | keep its stamps, or refuse a restore to that time |
 //! | this one | lowers a memory limit, or rolls a disk back | keep to the limit, or notice the loss |
 //! | `commands` | expels instances, even without room | refuse, finish, or report a stall |
-//! | `controls` | moves leaders and buckets, and verifies | harm no transaction |
+//! | `refusals` | expels instances that the cluster needs | refuse |
+//! | `controls`, `statements` | moves leaders and buckets, and verifies | harm no transaction |
+//! | `ballast`, `capacity` | fills the memory with large rows | move leaders and homes to where there is room |
+//! | `crowd` | lets ordinary sessions take all connections | admit a superuser |
 //! | `probe` | reads readiness, alerts and views | report trouble, and only then |
 //!
 //! A mistake is a fault of [`FaultArea::Operator`](crate::faults::FaultArea::Operator), which the
 //! operator corrects when the fault ends.
 
+pub mod ballast;
+mod capacity;
 mod commands;
 mod controls;
+mod crowd;
 mod duplicate;
 mod probe;
+mod refusals;
 mod stamps;
+mod statements;
 mod wal_damage;
 
 use basalt_core::Msg;
 use basalt_core::base::format::probe::take_newest_encoded;
 use basalt_core::base::{InstanceId, SqlState};
 use basalt_core::message::Body;
-use basalt_core::runtime::{Event, PeerAddr, sometimes};
+use basalt_core::runtime::{Event, PeerAddr, Rng, sometimes};
 
 use super::World;
 use super::host::InboxItem;
@@ -32,7 +40,9 @@ use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::clock::DAY_US;
 use crate::faults::FaultKind;
-use crate::plan::{Fault, Limit};
+use crate::feature::Feature;
+use crate::plan::{Fault, Limit, Plan};
+use crate::workload::Client;
 
 /// The operator's unfinished actions and observations.
 #[derive(Default)]
@@ -44,7 +54,17 @@ pub(super) struct Operator {
     forbidden_member: Option<InstanceId>,
     /// Whether the expulsions have been refused or have stalled for lack of memory.
     has_given_up: bool,
+    has_crowd: bool,
     probe: probe::Probe,
+    refusals: refusals::Refusals,
+}
+
+/// Returns the operator's clients for the fault phase of `plan`.
+pub(super) fn clients(plan: &Plan, root: &Rng) -> impl Iterator<Item = Client> {
+    let statements =
+        plan.has(Feature::Controls).then(|| statements::client(plan, root.fork("operator")));
+    let ballast = plan.has(Feature::Ballast).then(|| ballast::client(plan, root.fork("ballast")));
+    statements.into_iter().chain(ballast)
 }
 
 impl World<'_> {
@@ -56,7 +76,9 @@ impl World<'_> {
         self.retry_recovery();
         self.control_when_due();
         self.check_moves_by_load();
+        self.check_buffers();
         self.probe();
+        self.try_unsafe_removal();
     }
 
     /// Makes the mistake `fault` on `host`.
@@ -110,6 +132,10 @@ impl World<'_> {
         }
     }
 
+    pub(super) fn has_lowered_limit(&self, host: u16) -> bool {
+        self.hosts[usize::from(host)].config.limits != self.plan.limits
+    }
+
     /// Returns whether `host` has too little memory for the clients of the plan.
     pub(super) fn is_out_of_memory(&self, host: u16) -> bool {
         self.hosts[usize::from(host)].config.limits.contains_key(&Limit::MemoryBytes)
@@ -128,10 +154,14 @@ impl World<'_> {
         self.enqueue(host, InboxItem::Message { from, wire: wire.into() });
     }
 
-    /// Reads `msg`, if it reports the failure of a command. A verification may report no damage
-    /// except to files that a fault has corrupted.
+    /// Reads `msg`, if it is the reply to a command. A verification may report no damage except to
+    /// files that a fault has corrupted.
     pub(super) fn operator_receives(&mut self, msg: &Msg) {
-        let Body::CommandReply { outcome: Err(error), .. } = msg.body() else { return };
+        let Body::CommandReply { request, outcome } = msg.body() else { return };
+        if *request == refusals::REQUEST {
+            return self.check_refusal(outcome);
+        }
+        let Err(error) = outcome else { return };
         let says = |text: &str| error.message.contains(text);
         if error.state == SqlState::DataCorrupted {
             let has_failing_disk =

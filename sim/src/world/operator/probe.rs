@@ -3,6 +3,8 @@
 //! - An instance that is cut off from all others, in either direction, is not ready.
 //! - The ring's leader has an alert for an instance that is down.
 //! - A prepared transaction whose coordinator is down is listed as in doubt, unless it is resolved.
+//! - The ring's leader has an alert for a large home that has spread.
+//! - A leader without memory or disk space gives way to a replica that has them.
 //! - An alert of trouble needs an earlier fault that can cause it, and ends in a healthy cluster.
 //!
 //! The cluster needs time to notice a condition, so a report is due only once the condition has
@@ -11,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, TransactionId};
+use basalt_core::cluster::governor::FULL_LEADER_PERIOD;
 
 use crate::check::Check;
 use crate::faults::{Damage, FaultArea, FaultKind};
@@ -49,13 +52,27 @@ fn is_clock_fault(kind: FaultKind) -> bool {
     kind.area() == FaultArea::Clock || kind == FaultKind::ClockDaysAhead
 }
 
-/// A condition that the cluster fails to report. Each names the process that should do so by its
-/// host and incarnation.
+/// A condition that the cluster fails to report or to correct. Each names the process that should
+/// do so by its host and incarnation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Omission {
     ReadyWhileCutOff((u16, u32)),
     NoAlertFor((u16, u32), String),
     NotInDoubt((u16, u32), TransactionId),
+    /// The home has had several owners since this time.
+    NoAlertForSpread((u16, u32), u64),
+    /// This host leads this group without room.
+    FullLeader((u16, u32), u16, GroupId),
+}
+
+impl Omission {
+    /// Returns the time that the cluster needs in addition to that for a report, in nanoseconds.
+    fn delay_ns(&self) -> u64 {
+        // One period each passes until an idle disk is measured, until a successor counts as
+        // stable, and until the governor's next check.
+        let periods = if matches!(self, Omission::FullLeader(..)) { 3 } else { 0 };
+        periods * FULL_LEADER_PERIOD.as_nanos() as u64
+    }
 }
 
 /// The observations of earlier samples.
@@ -64,7 +81,7 @@ pub(super) struct Probe {
     /// The time since which each omission has been seen at every sample.
     omissions: BTreeMap<Omission, u64>,
     /// The name that the cluster has given the instance on each host.
-    names: BTreeMap<u16, String>,
+    pub names: BTreeMap<u16, String>,
 }
 
 impl World<'_> {
@@ -86,7 +103,7 @@ impl World<'_> {
         let earlier = std::mem::take(&mut self.operator.probe.omissions);
         for omission in omissions {
             let since_ns = earlier.get(&omission).copied().unwrap_or(self.now_ns);
-            if self.now_ns > since_ns + self.notice_ns() {
+            if self.now_ns > since_ns + self.notice_ns() + omission.delay_ns() {
                 self.fail(
                     Check::Reports,
                     format!("since {} ms: {omission:?}", since_ns / 1_000_000),
@@ -103,12 +120,16 @@ impl World<'_> {
         }
     }
 
+    /// Returns the period between the reports of an instance to the ring's leader.
+    pub(super) fn report_ms(&self) -> u64 {
+        let default_ms = basalt_core::Times::default().report.as_millis() as u64;
+        self.plan.limits.get(&Limit::ReportMs).copied().unwrap_or(default_ms)
+    }
+
     /// Returns the time within which the cluster must report a condition, in nanoseconds.
     fn notice_ns(&self) -> u64 {
-        let default_ms = basalt_core::Times::default().report.as_millis() as u64;
-        let report_ms = self.plan.limits.get(&Limit::ReportMs).copied().unwrap_or(default_ms);
         let in_doubt_ms = ServerTimeouts::of(&self.plan.limits).in_doubt_ms;
-        (REPORT_PERIODS * report_ms + 2 * self.plan.election_ms() + in_doubt_ms) * 1_000_000
+        (REPORT_PERIODS * self.report_ms() + 2 * self.plan.election_ms() + in_doubt_ms) * 1_000_000
     }
 
     /// Appends the conditions that the instance on `host` should report but does not to `out`.
@@ -123,6 +144,14 @@ impl World<'_> {
         let needs_others = host.views.iter().any(|view| view.voters > 1 || !view.is_voter);
         if is_cut_off && needs_others && instance.is_ready() {
             out.push(Omission::ReadyWhileCutOff(process));
+        }
+        if leads(host, |group| group == GroupId::RING) && self.is_only_short_of_room() {
+            let full = self.replaceable_full_leaders();
+            out.extend(full.map(|(leader, group)| Omission::FullLeader(process, leader, group)));
+            let is_reported = || instance.alerts().iter().any(|alert| alert.contains("is spread"));
+            if self.has_large_spread_home() && !is_reported() {
+                out.push(Omission::NoAlertForSpread(process, self.monitor.ownership.changed_ns));
+            }
         }
         let down: Vec<&Host> = self.hosts.iter().filter(|other| !other.is_running()).collect();
         if down.is_empty() {
@@ -150,7 +179,7 @@ impl World<'_> {
     }
 
     /// Returns the alerts that `basalt status` would show.
-    fn ring_alerts(&self) -> Vec<String> {
+    pub(super) fn ring_alerts(&self) -> Vec<String> {
         let leader = self.hosts.iter().find(|host| leads(host, |group| group == GroupId::RING));
         let process = leader.and_then(|host| host.process.as_ref());
         process.map_or(Vec::new(), |process| process.node.instance.alerts())
@@ -173,17 +202,19 @@ impl World<'_> {
         })
     }
 
-    /// Returns an alert that should have ended, if all instances have survived intact.
-    pub(in crate::world) fn lasting_alert(&self) -> Option<String> {
+    /// Describes an alert or a placement that should have ended, if all instances have survived
+    /// intact.
+    pub(in crate::world) fn lasting_trouble(&self) -> Option<String> {
         let is_intact = self.healthy_since().is_some()
             && self.plan.faults.iter().all(|fault| fault.kind.damage() == Damage::None);
         let is_passing =
             |alert: &String| PASSING_ALERTS.iter().any(|(phrase, _)| alert.contains(phrase));
-        self.ring_alerts().into_iter().find(is_passing).filter(|_| is_intact)
+        let alert = self.ring_alerts().into_iter().find(is_passing);
+        alert.or_else(|| self.needless_spread()).filter(|_| is_intact)
     }
 }
 
 /// Returns whether the instance on `host` holds the lease of a group that `is_wanted`.
-fn leads(host: &Host, is_wanted: fn(GroupId) -> bool) -> bool {
+pub(super) fn leads(host: &Host, is_wanted: fn(GroupId) -> bool) -> bool {
     host.views.iter().any(|view| view.lease_until.is_some() && is_wanted(view.group))
 }

@@ -5,9 +5,9 @@
 use basalt_core::pgwire::client::{self, ClientEvent, Login};
 use basalt_core::runtime::Rng;
 
-use super::{Client, Problem, SECOND_NS, Session};
 use crate::feature::Feature;
 use crate::plan::Plan;
+use crate::workload::{Client, Problem, SECOND_NS, Session};
 
 const STATEMENTS: [&str; 6] = [
     "SELECT * FROM basalt_stat_in_doubt; SELECT * FROM pg_stat_progress_rebalance",
@@ -18,7 +18,7 @@ const STATEMENTS: [&str; 6] = [
     "ALTER SYSTEM RESET copy_rate_limit",
 ];
 
-pub fn client(plan: &Plan, rng: Rng) -> Client {
+pub(super) fn client(plan: &Plan, rng: Rng) -> Client {
     Client::new(plan, Feature::Controls, rng, run)
 }
 
