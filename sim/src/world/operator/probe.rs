@@ -31,7 +31,8 @@ type Cause = (&'static str, fn(FaultKind) -> bool);
 
 /// The alerts that end by themselves once the faults have.
 const PASSING_ALERTS: [Cause; 8] = [
-    ("has no leader", FaultKind::may_cause_errors),
+    // The plans with migrations also make the governor transfer leadership.
+    ("has no leader", |kind| kind.may_cause_errors() || kind == FaultKind::MoveBuckets),
     ("has been unreachable", FaultKind::may_cause_errors),
     ("is Offline", FaultKind::may_cause_errors),
     ("is degraded", FaultKind::may_cause_errors),
