@@ -114,6 +114,8 @@ fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
     let mut omitted = omitted_kinds(plan);
     // A statement on a large table would outlast the timeouts of a run with faults or small slices.
     omitted.extend((!plan.has(Calm) || plan.has(SmallSlices)).then_some(Kind::LargeTable));
+    // The old format cannot rewrite a column whose type is a domain.
+    omitted.extend(plan.has(Upgrade).then_some(Kind::RewriteColumn));
     // The oracle replays each client by itself, and a marker needs a simple query.
     omitted.extend([Kind::SecondClient, Kind::Bind]);
     let checks_outage = plan.has(CatalogOutage);
