@@ -221,9 +221,9 @@ impl Feature {
             (CatalogOutage, _) if other.is_workload() => other != Programs,
             // Other workloads would lack memory, or run for all of the long fault phase.
             (Ballast, _) if other.is_workload() || other.is_copy() => true,
-            // These need a home that moves only for lack of memory, and the current format.
+            // Both need the current format, and a home that spreads only for lack of memory.
             (Ballast | CatalogOutage, SpreadHome | Upgrade) => true,
-            // Its rows must count toward the memory of one tier, and take few messages and turns.
+            // Ballast must count toward the memory of one tier, and take few messages and turns.
             (Ballast, ColdTables | QuerySpills | Tiers | Arbiter | Paced | SmallSlices) => true,
             (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
             // Only the fixed tables stay out of the tier that is down, and global tables have

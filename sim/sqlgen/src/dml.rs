@@ -115,7 +115,7 @@ impl Generator<'_> {
                 let value = |column: &TableColumn| tree![", ", generator.value(column.ty, 1)];
                 Tree::Node(Role::Plain, columns[1..].iter().map(value).collect())
             });
-            // The outcome for several rows could depend on their order.
+            // Copy at most one row, because the outcome for several could depend on their order.
             let operator = self.rng.pick(&["", " + 0"]);
             let key = format!("x.id{operator} = {}", self.rng.between(1, 12));
             let source = format!(" from {} as x where {key}", other.name);

@@ -1,8 +1,8 @@
 //! Generation of plain expressions: bare integer columns, and comparisons with small constants.
 //!
 //! An optimizer derives keys, ranges, distributions and equivalences only from such expressions,
-//! which the full grammar rarely produces. A statement that has nothing else reaches the rewrites,
-//! and its conditions are true for some rows and false for others.
+//! which the full grammar rarely produces. A statement with only plain expressions reaches the
+//! optimizer's rewrites, and its conditions are true for some rows and false for others.
 
 use crate::expression::{Generator, Scope};
 use crate::tree;
@@ -51,7 +51,7 @@ impl Generator<'_> {
         Some(format!("{column} {operator} {outer}"))
     }
 
-    /// Generates a condition, which often repeats one of the `earlier` comparisons in it.
+    /// Generates a condition that often repeats a comparison. `earlier` collects its comparisons.
     fn predicate(&mut self, depth: usize, earlier: &mut Vec<String>) -> Tree {
         let predicate = match self.rng.below(20) {
             0..8 if depth > 0 => {

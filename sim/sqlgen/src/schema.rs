@@ -70,12 +70,12 @@ impl Table {
             0 if column.name != "id" => "default".into(),
             1 | 2 if column.name != "id" => "null".into(),
             3..12 if generator.parameter == Some(column.ty) => "$1".into(),
-            // Few negative keys are taken, even in a large table.
+            // A negative key is rarely a duplicate, even in a large table.
             12..17 if column.name == "id" && generator.is_stateful => {
                 format!("-{}", generator.rng.between(1, id_max))
             }
             _ if column.name == "id" => (generator.rng.below(id_max) + 1).to_string(),
-            // A unique column is loaded with the values from 11 on.
+            // A unique column is loaded with values from 11 on, so these values cause conflicts.
             3..9 if column.ty == "int4" => generator.rng.between(11, 13).to_string(),
             _ => types::constant(column.ty, false, &mut generator.rng),
         };

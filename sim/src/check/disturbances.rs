@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The log also records which instances each disturbance touches, their calls to each other, and
-//! their [gauges](Gauge). It lets one check find the cause of each error among the participants of
-//! its request, and another one require service from the instances that the faults spare.
+//! their [gauges](Gauge). The `errors` check uses it to find a cause among the participants of a
+//! request, and the `answers` check to require service from the instances that the faults spare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,15 +63,15 @@ pub enum Gauge {
     Lease,
     /// The term in which the instance holds the lease of the ring, or 0 if it does not.
     RingLease,
-    /// 1 if the instance's replica of the ring has this host as online, and otherwise 0.
+    /// 1 if the instance's replica of the ring lists the given host as online, and otherwise 0.
     Online(u16),
     /// The time at which a link to the instance last failed.
     LinkFailure,
     /// A counter of the times that its replica has frozen, thawed, lost or gained a bucket.
     Buckets,
-    /// The number of snapshots that the instance has taken from open transactions.
+    /// The number of snapshots of open transactions that the instance has revoked.
     Revocations,
-    /// The bytes left before it may reject new rows. Only an instance with a low limit has this.
+    /// The bytes left before the instance may reject new rows, if the plan limits its memory.
     FreeMemory,
 }
 
@@ -186,8 +186,8 @@ impl Disturbances {
         hosts.iter().filter_map(move |host| self.gauges.get(&(gauge, *host)))
     }
 
-    /// Returns the time until which `host` has been unsteady or a link between `hosts` has been
-    /// cut, as far as that began by `until_ns`.
+    /// Returns the end of the last period that began by `until_ns` and in which `host` was unsteady
+    /// or a link between `hosts` was cut. Returns `None` if there is no such period.
     pub fn unavailable_until(&self, host: u16, hosts: &[u16], until_ns: u64) -> Option<u64> {
         let touches = self.touches.iter().filter(|(_, touched)| *touched == host);
         let cuts = self.active_faults.iter().filter(|(_, fault, leader)| {
@@ -201,7 +201,7 @@ impl Disturbances {
         self.calls.push(Call { sent_ns, caller, callee, id });
     }
 
-    /// Records that `host` receives `body` at `now_ns`, which ends a call if it is its result.
+    /// Records that `host` receives `body` at `now_ns`, which ends a call if it is a final reply.
     pub fn record_arrival(&mut self, now_ns: u64, host: u16, body: &Body) {
         if let Body::Response(response) = body
             && !matches!(response.kind, ResponseKind::StillRunning | ResponseKind::WrongBootId(_))
@@ -215,8 +215,8 @@ impl Disturbances {
         self.calls[first..].iter().take_while(move |call| call.sent_ns <= during.until_ns)
     }
 
-    /// Returns whether one of `hosts` has sent a request and then waited `wait_ns` for its response
-    /// in vain, all `during` a period.
+    /// Returns whether one of `hosts` has sent a request and received no response for `wait_ns`,
+    /// with both the request and the wait inside the period `during`.
     pub fn has_unanswered_call(&self, hosts: &[u16], during: Period, wait_ns: u64) -> bool {
         self.calls(during).filter(|call| hosts.contains(&call.caller)).any(|call| {
             let arrival_ns = call.id.and_then(|id| self.responses.get(&(call.caller, id)));

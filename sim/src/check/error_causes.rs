@@ -7,16 +7,16 @@
 //! | cause | explains |
 //! |---|---|
 //! | a fault or a change of leader that touched a participant | a lost connection, and any error after a long wait |
-//! | also, during the transaction, a restart, a change of lease, a failed link or an unanswered call | its abort |
-//! | the same during a request that commits a write | an immediate 08007 |
-//! | also an instance that a participant had as offline | the abort of its own transactions |
-//! | also a replica set without a leader, or known to be down | an immediate 57P03 that names it |
-//! | a snapshot that a participant revoked meanwhile, for lack of memory or by `buggify!` | an abort |
+//! | such a fault, and a restart, lease change, failed link or unanswered call | an abort |
+//! | the same, during a request that commits a write | an immediate 08007 |
+//! | such a fault, and a coordinator that a participant lists as offline | an abort |
+//! | such a fault, and a replica set that is leaderless or down | an immediate 57P03 naming it |
+//! | a snapshot that a participant revoked, for lack of memory or by `buggify!` | an abort |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | a failure of the object store of backups | the 58030 that reports it |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener, and the loss of a transaction ID |
-//! | a handover on a participant meanwhile, if it is disturbed or may not wait for transactions | 40001 and 40P01 |
+//! | a handover on a participant, with a fault or a handover timeout of 0 | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the named row or table | 40001, if the operation can conflict |
@@ -309,13 +309,13 @@ impl ErrorCauses {
             || self.disturbances.has_unanswered_call(hosts, during, self.election_ns / 2)
     }
 
-    /// Returns whether one of `observers` has taken `host` for offline `during` a period.
+    /// Returns whether one of `observers` has listed `host` as offline `during` a period.
     fn is_offline(&self, host: u16, observers: &[u16], during: Period) -> bool {
         self.disturbances.least(Gauge::Online(host), observers, during) == Some(0)
     }
 
     /// Returns whether `host` was not steady, or a link between `linked` was cut, `during` a period
-    /// or too shortly before it for everyone to know better.
+    /// or so shortly before it that other instances may not have noticed the recovery.
     fn is_unavailable(&self, host: u16, linked: &[u16], during: Period) -> bool {
         let until_ns = self.disturbances.unavailable_until(host, linked, during.until_ns);
         until_ns.is_some_and(|ns| ns.saturating_add(self.notice_ns) >= during.from_ns)
@@ -396,7 +396,7 @@ impl ErrorCauses {
             2 * lasted_ms >= timeout_ms
                 || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
         };
-        // A signal has arrived by the time of its reply, unless a fault delays it.
+        // A cancellation takes effect before its own reply, unless a fault delays it.
         let lag_ns = if self.timeouts.is_some() { self.notice_ns } else { 0 };
         self.concurrent(request, lag_ns, faults).any(cancels)
             || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
@@ -412,8 +412,8 @@ impl ErrorCauses {
         })
     }
 
-    /// Returns whether `request` has outlasted the `timeout_ms` that derives from those of the
-    /// instances. That is never so in a plan without faults.
+    /// Returns whether `request` has outlasted the limit that `timeout_ms` computes from the
+    /// instances' timeouts. Returns `false` in a plan without faults.
     fn has_waited(&self, request: &RequestRecord, timeout_ms: fn(ServerTimeouts) -> u64) -> bool {
         let waited_ms = (request.until_ns - request.sent_ns) / 1_000_000;
         self.timeouts.is_some_and(|timeouts| waited_ms >= timeout_ms(timeouts))
@@ -504,8 +504,8 @@ impl ErrorCauses {
         is_excused_by_fault.then_some(Waiver::Fault)
     }
 
-    /// Returns the cause for which the `participants` of `request` may have lost its transaction,
-    /// whatever the other clients did.
+    /// Returns why the `participants` of `request` may have aborted its transaction without any
+    /// conflict with another client, or `None` if there is no evidence for such a cause.
     fn cause_of_abort(&self, request: &RequestRecord, participants: &[u16]) -> Option<Waiver> {
         let (log, during) = (&self.disturbances, request_period(request));
         // Leaders abort the transactions of an instance that is offline, or whose link has been
@@ -519,7 +519,7 @@ impl ErrorCauses {
             || may_use_follower
                 && participants.iter().any(|host| self.is_unavailable(*host, &[], during))
             || log.has_changed(Gauge::LinkFailure, &[request.node], lately);
-        // The snapshot of a single statement is not counted when it is revoked.
+        // The gauge omits the snapshots of single statements, so the message counts as well.
         let is_revoked = log.has_changed(Gauge::Revocations, participants, during)
             || request.error.as_ref().is_some_and(|error| error.contains(TOO_OLD));
         let is_short = log.least(Gauge::FreeMemory, participants, during) == Some(0);
@@ -713,7 +713,7 @@ fn may_commit(request: &RequestRecord) -> bool {
     let is_in_block = request.from_ns < request.sent_ns;
     match request.op {
         Some(op) => writes_or_locks(op),
-        // Slots and sequences change at once, whatever becomes of the block.
+        // Slots and sequences change at once, even if the block rolls back.
         None if is_in_block => {
             let text = request.text.to_lowercase();
             ["commit", "_slot", "setval"].iter().any(|word| text.contains(word))

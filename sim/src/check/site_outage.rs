@@ -32,7 +32,7 @@ pub fn measure(plan: &Plan, history: &History, probes: &[u16], chaos_start_ns: u
 
 /// Returns a failure if an outage of `outage_ns` is too long for `plan`.
 pub fn check(plan: &Plan, outage_ns: u64) -> Option<Failure> {
-    // The cut can drop the response of a follower, whose stalled disk then leaves it reachable.
+    // The cut can drop a follower's response, and a follower with a stalled disk stays reachable.
     let kinds = plan.faults.iter().map(|fault| fault.kind);
     let may_lose_response =
         plan.has(Feature::FollowerReads) && kinds.eq([FaultKind::DiskStall, FaultKind::NetOneWay]);

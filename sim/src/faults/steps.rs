@@ -218,8 +218,8 @@ pub fn long_faults(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rn
     faults
 }
 
-/// Returns `fault`, and often further delays that start with it. Repetitions of a delay strike the
-/// other participants and the retries, and the remaining ones strike the recovery.
+/// Returns `fault`, often with delays that start at the same time. Up to three copies of a delay
+/// strike other participants and retries, and one more delay may strike the query for the outcome.
 fn burst(fault: Fault, rng: &mut Rng) -> Vec<Fault> {
     let repetitions = if fault.kind == FaultKind::StepDelay { rng.below(4) } else { 0 };
     let recovery = StepTrigger::generate(&[ProtocolStep::Resolve], rng);

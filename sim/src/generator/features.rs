@@ -80,7 +80,7 @@ pub fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
         }
     }
     let of = |dimension| move |feature: Feature| feature.dimension() == dimension;
-    // These exclude most others, so that a later draw would hardly ever allow them.
+    // Draw these two first. They exclude most other features, so a later draw would rarely fit.
     selection.draw(|feature| matches!(feature, Ballast | CatalogOutage), false, 1, rng);
     selection.draw(of(Dimension::Mode), false, usize::MAX, rng);
     selection.draw(Feature::is_workload, true, WORKLOADS_MAX, rng);

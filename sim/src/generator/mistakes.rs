@@ -10,9 +10,9 @@ use crate::feature::Feature::*;
 use crate::plan::{Fault, Limit, Plan};
 use crate::world::operator::ballast;
 
-/// The time that the cluster gets, after the other faults, to react to its ballast, and to replace
-/// a leader that has no room.
+/// The extension of the fault phase in which the cluster reacts to its ballast.
 const BALLAST_MS: u64 = 4_000;
+/// The longer extension in which the governor replaces a leader without memory or disk space.
 const FULL_LEADER_MS: u64 = 21_000;
 
 /// Returns one of the mistakes that the cluster of `plan` must survive.
@@ -27,7 +27,7 @@ pub(super) fn generate(plan: &Plan, budget: &FaultBudget, rng: &mut Rng) -> Opti
     let (at_ms, for_ms, amount) = match kind {
         ProcessCopied => (rng.below(half_ms), rng.range(1_000, 12_000), rng.range(1, 2)),
         ClockDaysAhead => (rng.below(half_ms), rng.range(50, half_ms), rng.range(10, 30)),
-        // The replica must lead before the ballast fills it.
+        // Lower the limit at once, so that the replica can lead before the ballast fills it.
         ProcessLowMemory if plan.has(Ballast) && rng.below(4) > 0 => {
             (0, plan.chaos_ms, rng.range(20, 50))
         }
@@ -37,7 +37,7 @@ pub(super) fn generate(plan: &Plan, budget: &FaultBudget, rng: &mut Rng) -> Opti
         // the disk fills up when the ballast is complete.
         DiskFull => return Some(Fault::new(kind, plan.chaos_ms + 1_000, plan.chaos_ms, &[0])),
         DiskStall => return Some(Fault::new(kind, 0, 2 * plan.chaos_ms, &[node.max(1)])),
-        // A firewall drops all that one instance sends.
+        // A firewall drops every message that one instance sends.
         NetOneWay => {
             let peers: Vec<u16> = candidates(kind).into_iter().filter(|to| *to != node).collect();
             return Some(Fault::between(kind, rng.below(300), plan.chaos_ms, &[node], &peers));
@@ -82,7 +82,7 @@ fn weight(kind: FaultKind, plan: &Plan) -> usize {
 }
 
 /// Sets the limits for the ballast, if `plan` has any, and extends the fault phase. A long shortage
-/// of room then lasts until its end.
+/// of memory or disk space is extended to the end of that phase.
 pub(super) fn fit_to_ballast(plan: &mut Plan, rng: &mut Rng) {
     if !plan.has(Ballast) {
         return;

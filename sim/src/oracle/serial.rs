@@ -178,8 +178,8 @@ impl Search<'_> {
     }
 }
 
-/// Returns a semicolon and the statement that inserts `rows` into `table`, or nothing if there are
-/// none. The text does not depend on their order.
+/// Returns a semicolon and the statement that inserts `rows` into `table`, or an empty string if
+/// there are no rows. The text does not depend on their order.
 fn insertion(table: &str, rows: &ResultSet) -> String {
     let value = |(value, (column, _)): (&Option<String>, &(String, u32))| match value {
         // The names of all generated columns have this prefix.
@@ -196,7 +196,7 @@ fn insertion(table: &str, rows: &ResultSet) -> String {
     }
 }
 
-/// Compares two replies to `request`. If `actual` was lost, it has committed and so must succeed.
+/// Compares two replies to `request`. A lost reply stands for a commit, so `expected` must succeed.
 fn difference(
     request: &Request,
     expected: Reply,

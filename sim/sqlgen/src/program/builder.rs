@@ -35,11 +35,11 @@ const SAVEPOINT_DEPTH_MAX: usize = 2;
 const KIND_ATTEMPTS: usize = 20;
 /// The percentage of programs that use cold tables.
 const COLD_PROGRAMS_PERCENT: usize = 40;
-/// The percentages of the properties that a new table gets, among those that are kinds of DDL. Fast
-/// paths need a table with few properties, and interactions need one with many.
+/// The chances, in percent, that a new table gets each property that DDL adds. A table draws one,
+/// because fast paths need a table with few properties, and interactions need one with many.
 const PROPERTY_PERCENTS: [usize; 4] = [4, 12, 24, 48];
 
-/// Generates a program with about `length` transactions, and then as many queries. It has none of
+/// Generates a program of about `length` transactions followed by `length` queries. It has none of
 /// the `omitted` kinds, apart from the statements that create the first types, routines and tables.
 pub fn generate(rng: SeededRng, length: usize, omitted: &BTreeSet<Kind>) -> Program {
     let mut builder = Builder::new(rng, omitted);
@@ -47,7 +47,7 @@ pub fn generate(rng: SeededRng, length: usize, omitted: &BTreeSet<Kind>) -> Prog
     for _ in 0..length {
         builder.add_transaction();
     }
-    // The optimizer has far more cases than any other part, and a query needs no audit.
+    // The optimizer has the most cases to cover. Queries are cheap, because they need no audit.
     for _ in (0..length).filter(|_| !omitted.contains(&Kind::Query)) {
         let query = builder.read_or_write(Kind::Query).into_iter().flatten();
         builder.transactions.extend(query.map(Transaction::Single));
@@ -84,7 +84,7 @@ pub(super) struct Builder {
     pub model: Model,
     /// The weight of each kind in this program. Omitted kinds have no entry.
     weights: BTreeMap<Kind, usize>,
-    /// Two random bits per template. A template is favored in this program if both are set.
+    /// Two random bits per template. If both are set, this program draws it five times as often.
     pub favorites: usize,
     /// The table that was chosen last. It is preferred, so that consecutive statements interact.
     pub focus: Option<String>,
@@ -136,7 +136,7 @@ impl Builder {
         self.weights.contains_key(&kind)
     }
 
-    /// Switches on `kind`, whatever weight it has drawn.
+    /// Switches on `kind` with its default weight, even if this program had switched it off.
     pub fn allow(&mut self, kind: Kind) {
         self.weights.insert(kind, kind.weight());
     }
@@ -284,7 +284,7 @@ impl Builder {
             last.context.push(Kind::SecondClient);
             statements.push(last);
         }
-        // Unlike PostgreSQL, Basalt locks the values that an exclusion constraint makes it skip.
+        // Unlike PostgreSQL, Basalt locks the values that ON CONFLICT skips due to an exclusion.
         statements.retain(|statement| {
             !statement.context.contains(&Kind::Exclusion)
                 || !statement.text.contains(" on conflict ")
@@ -397,8 +397,8 @@ impl Builder {
         fitting().find_map(reaches_drawn)
     }
 
-    /// Picks a [repeatable](Kind::is_repeatable) kind without regard to the weights, with which the
-    /// rare kinds would seldom meet a rare path of execution.
+    /// Picks a [repeatable](Kind::is_repeatable) kind uniformly. If picked by weight, a rare
+    /// kind would seldom run in a routine, as a prepared statement or under a policy.
     pub fn pick_form(&mut self) -> Option<Kind> {
         self.rng.choose(self.weights.keys().copied().filter(|kind| kind.is_repeatable()))
     }
@@ -447,7 +447,7 @@ impl Builder {
     /// Returns the properties that affect a statement on the first relation that `text` names.
     pub fn properties_in(&self, text: &str) -> Vec<Kind> {
         let relation = words(text).find_map(|word| self.model.relation_named(word));
-        // The table of a view may have got properties after the view was created.
+        // Use the base table, which may have gained properties since its view was created.
         let view = relation.filter(|relation| relation.is_updatable_view);
         let table = view.and_then(|view| {
             self.model.relations.iter().find(|table| view.uses.contains(&table.name))

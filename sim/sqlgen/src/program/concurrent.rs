@@ -1,9 +1,9 @@
 //! Transactions that several clients run on the same tables at the same time.
 //!
-//! The tables, their surroundings and most statements are drawn as those of a
-//! [`Program`](super::Program) are. The first table is the *ledger*. It keeps its rows, and has a
-//! column `balance` whose sum no transaction changes, so a torn read or a lost update is visible at
-//! once. Only the templates in `concurrent.sql` write the ledger.
+//! The tables, their properties and half of the statements come from the generator of
+//! [programs](super::Program). The first table is the *ledger*. Its rows are never deleted, and no
+//! transaction changes the sum of its column `balance`, so a torn read or a lost update is visible
+//! at once. Only the templates in `concurrent.sql` write the ledger.
 //!
 //! A runner must find a serial order of the transactions in which another database gives the same
 //! replies. Such an order exists at `READ COMMITTED` too, because each transaction at that level
@@ -23,12 +23,12 @@ use crate::rng::SeededRng;
 pub const IN_TIER: &str = " in tier cold";
 /// The role to which the policies apply.
 pub const TENANT: &str = "app_tenant";
-/// The possible numbers of the ledger's rows that the clients write.
+/// The choices for the number of ledger rows that the clients write.
 const ACCOUNTS: [usize; 4] = [3, 4, 6, 6];
-/// The number of routines around generated statements.
+/// The number of routines whose body is a generated statement.
 const ROUTINES: usize = 4;
 
-/// The abilities of the cluster, and the optional parts of a workload.
+/// The capabilities of the cluster, and the optional parts of a workload.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub omitted: BTreeSet<Kind>,
@@ -42,10 +42,10 @@ pub struct Options {
 /// The tables and the clients of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Workload {
-    /// The statements that create and fill the tables. Those of a [`Kind::is_concurrent`] kind must
-    /// succeed.
+    /// The statements that create and fill the tables. A statement may fail, unless its kind
+    /// [is concurrent](Kind::is_concurrent).
     pub setup: Vec<Statement>,
-    /// The names of all tables, starting with the ledger.
+    /// The names of all tables. The first is the ledger, and the last is `open_commands`.
     pub tables: Vec<String>,
     pub clients: Vec<Client>,
 }
@@ -86,14 +86,14 @@ pub fn generate(
     Workload { setup, tables: tables.map(str::to_owned).collect(), clients }
 }
 
-/// The state of the generation of one workload.
+/// The generator of one workload.
 struct Author<'a> {
     builder: Builder,
     options: &'a Options,
     accounts: usize,
     /// The number of relations at the start of the model that are the ledger or its views.
     ledger_relations: usize,
-    /// Whether the ledger stores the versions of its rows.
+    /// Whether the ledger has the storage parameter `row_versions`.
     has_versions: bool,
     /// The generated statements so far, which clients repeat so that cached plans are used too.
     earlier: Vec<Vec<Statement>>,
@@ -182,7 +182,7 @@ impl Author<'_> {
         statements.filter(|statement| !statement.text.is_empty()).collect()
     }
 
-    /// Generates the statements of `kind` as a program would. Only plain queries see the ledger.
+    /// Generates `kind` as a program would. Writes, locking reads and cursors avoid the ledger.
     fn generated(&mut self, kind: Kind) -> Vec<Statement> {
         let hidden =
             if only_reads(kind) && kind != Kind::Cursor { 0 } else { self.ledger_relations };

@@ -1,9 +1,9 @@
 -- The ledger of `concurrent.rs`, and the statements that only concurrent clients run.
 --
--- `$LEDGER` is the ledger, and `$A` to `$C` are three of its keys. `$PART` is the column by which it
--- is distributed, or else `revision`. The other placeholders describe any other table. The fact
--- `current` means that the cluster has the newest format. `search` and `versions` hold if the ledger
--- has search indexes or row versions.
+-- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is its distribution
+-- column, or else `revision`. The placeholders of `templates.rs` describe another table. The fact
+-- `current` means that the cluster has the newest format, and `tenant` that policies apply to the
+-- client. `search` and `versions` hold if the ledger has search indexes or row versions.
 
 --: ledger
 alter table $LEDGER add column balance int4 not null default 0,
@@ -53,7 +53,7 @@ create procedure commit_transfer(payer int4, payee int4) language plpgsql as $$ 
 create role app_tenant
 grant all on all tables in schema app_main to app_tenant
 
--- A row stays in `open_commands` unless the triggers are atomic with their schema change.
+-- If event triggers are not atomic with their schema change, a row remains in `open_commands`.
 --: ledger-feature maintenance
 create function watch() returns event_trigger language plpgsql as $$ begin
     if current_schema <> 'app_main' then return; end if; perform pg_event_trigger_ddl_commands();

@@ -96,7 +96,7 @@ impl Builder {
         context.push(caller);
         let call =
             Statement { context, ..Statement::new(kind, format!("{call}{name}({ARGUMENT})")) };
-        // The result of a lookup is defined for columns of any type, so it outlives their changes.
+        // A lookup is valid for columns of any type, so it can be repeated after a type changes.
         let objects = if kind == Kind::Lookup { self.focus.as_ref()? } else { &text };
         let source = format!("{name} {objects}");
         let definitions = self.model.definitions(&source);
@@ -116,8 +116,8 @@ impl Builder {
         Some(statements)
     }
 
-    /// Sometimes lets the second client run the DDL among `statements`, which must be in autocommit
-    /// mode. The caches of the first client must notice that too.
+    /// Sometimes assigns the DDL among `statements` to the second client, to test that it also
+    /// invalidates the first client's caches. The statements must run in autocommit mode.
     pub fn choose_client(&mut self, statements: &mut [Statement]) {
         if self.sometimes(Kind::SecondClient, 20) {
             for statement in statements.iter_mut().filter(|statement| statement.kind.is_ddl()) {
@@ -126,8 +126,8 @@ impl Builder {
         }
     }
 
-    /// Sometimes generates an execution of `repeatable` under a role, for which its plan may not be
-    /// valid. It always does if a policy would apply.
+    /// Generates an execution of `repeatable` under another role, for which its cached plan may be
+    /// invalid. Usually returns `None` unless a policy would apply.
     fn execution_under_role(&mut self, repeatable: &Repeatable) -> Option<[Statement; 3]> {
         let role = self.pick_object(ObjectKind::Role)?.name;
         self.is_under_role = true;

@@ -139,7 +139,7 @@ impl ResultSet {
             let (expected, actual) = (describe(&expected_rows), describe(&actual_rows));
             return Some(Difference { aspect: "row order", expected, actual });
         }
-        // PostgreSQL also reports a modifier that only the folding of constants reveals.
+        // A modifier may be absent, because PostgreSQL derives some only by folding constants.
         let mut modifiers = self.modifiers.iter().zip(&actual.modifiers);
         if modifiers.any(|(expected, actual)| expected != actual && *actual != -1) {
             return Difference::between("type modifiers", &self.modifiers, &actual.modifiers);

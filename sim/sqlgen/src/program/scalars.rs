@@ -1,6 +1,6 @@
 //! Queries of one scalar expression, which test functions and the parser instead of plans.
 //!
-//! Such an expression is evaluated exactly once, so it may fail. It has at most one call that can,
+//! Such an expression is evaluated exactly once, so it may fail. At most one of its calls can fail,
 //! because SQL does not define which of several errors is reported.
 
 use super::builder::Builder;

@@ -115,7 +115,7 @@ impl Builder {
         view.properties.insert(Kind::UpdatableView);
         self.model.relations.push(view);
         let mut options = *self.rng.pick(&["", "", " with (security_barrier)"]);
-        // No policy applies to the owner of the view.
+        // Policies apply only with security_invoker, because the view's owner bypasses them.
         if self.rng.percent(if table.properties.contains(&Kind::Policy) { 90 } else { 10 }) {
             options = " with (security_invoker)";
         }

@@ -18,8 +18,8 @@ use crate::feature::Feature;
 use crate::plan::Plan;
 use crate::workload::{Client, Problem, Retries, Session};
 
-/// The errors of a schema change whose object already exists or does not, or that its table's
-/// properties rule out.
+/// The SQLSTATEs with which a maintenance statement may fail: its object is missing or already
+/// exists, or a property of its table forbids the change.
 const REFUSALS: [&str; 9] =
     ["42P01", "42P07", "42704", "42710", "42809", "42P16", "0A000", "23503", "2BP01"];
 
@@ -82,7 +82,7 @@ struct Runner {
     number: usize,
     client: concurrent::Client,
     history: Rc<RefCell<Vec<Execution>>>,
-    /// The words that would follow the key of a row that a policy may hide from the client.
+    /// For each table whose policy applies, the text that would follow a leaked key in an error.
     hidden_rows: Vec<String>,
 }
 

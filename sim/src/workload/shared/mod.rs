@@ -1,4 +1,4 @@
-//! Clients that run [generated transactions](basalt_sqlgen::program::concurrent) on the same tables.
+//! Clients that run [generated transactions](basalt_sqlgen::program::concurrent) on shared tables.
 //!
 //! The [oracle](crate::oracle::serial) searches for a serial order of the recorded executions.
 
@@ -14,7 +14,7 @@ pub const VIEW: &str = "setting";
 /// The number under which reports show the read of a copy, which no client has.
 const COPY_CLIENT: usize = 99;
 
-/// Returns the namespace of the workload, which no program has.
+/// Returns the namespace of the workload, which differs from that of every program.
 pub fn namespace() -> Namespace {
     Namespace::numbered(99)
 }
@@ -25,7 +25,7 @@ pub fn tables(workload: &Workload) -> Vec<String> {
     workload.tables.iter().map(qualify).collect()
 }
 
-/// Returns a query for the rows of each table of `workload`, and lastly for those of the [`VIEW`].
+/// Returns a query for the rows of each table of `workload`, followed by one for the [`VIEW`].
 pub fn contents(workload: &Workload) -> Vec<String> {
     let view = namespace().request(&format!("app_main.{VIEW}")).text;
     tables(workload).iter().chain([&view]).map(|name| format!("select * from {name}")).collect()

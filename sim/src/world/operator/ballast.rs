@@ -16,10 +16,10 @@ const SCHEMA: &str = "create table ballast (id int primary key, v text not null)
 const VALUE_BYTES: u64 = 4_000;
 const ROW_BYTES: u64 = 4_200;
 const BATCH_ROWS_MAX: u64 = 32;
-/// The updates stop once they have written this multiple of one memory limit.
+/// The bytes that the updates write in total, as a multiple of an instance's memory limit.
 const REWRITTEN_LIMITS: u64 = 2;
 
-/// Returns the limits of a run with this client. They have the proportions of production.
+/// Returns the limits of a run with this client, in the same proportions as in production.
 pub fn limits(rng: &mut Rng) -> [(Limit, u64); 5] {
     let memory = rng.range(2 << 20, 3 << 20);
     [
@@ -42,7 +42,7 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 pub(super) fn client(plan: &Plan, rng: Rng) -> Client {
     let limit_rows = plan.limits[&Limit::MemoryBytes] / ROW_BYTES;
     let sets = plan.topology.storage_sets() as u64;
-    // The log that waits for a stalled disk must be able to exceed the memory of its replica.
+    // Write enough that the unsynced log of a stalled replica could exceed its memory limit.
     let has_stall = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskStall);
     let updates =
         limit_rows * if has_stall { (REWRITTEN_LIMITS + 1) * sets } else { REWRITTEN_LIMITS };

@@ -1,5 +1,5 @@
-//! What the simulator knows about the room in a cluster: which leaders lack it, where the home is,
-//! and how much memory the logs take.
+//! The true use of memory and disk space, against which the cluster's reactions are checked: which
+//! leaders are full, whether the home has spread, and how much memory the logs take.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ use crate::world::host::Host;
 pub(super) const FULL_PERCENT: u64 = 85;
 /// The share of its memory limit, in percent, up to which a replica surely has room to lead.
 const ROOM_PERCENT: u64 = 75;
-/// The share of one memory limit, in percent, up to which rows surely belong in one replica set,
-/// and the share from which their spread surely deserves an alert.
+/// The size of a home, in percent of one memory limit, up to which it must be on one replica set.
 const GATHERED_PERCENT: u64 = 45;
+/// The size of a home, in percent of one memory limit, from which its spread must raise an alert.
 const LARGE_PERCENT: u64 = 10;
-/// The bytes that a follower accepts ahead of its disk however small its limit is, plus one entry.
+/// The unsynced log that a follower accepts even with a tiny memory limit, plus one entry.
 const UNSYNCED_BYTES: u64 = (1 << 20) + (256 << 10);
 
 impl Host {
@@ -72,7 +72,7 @@ impl World<'_> {
         led.filter(is_replaceable).map(|(leader, group)| (leader.config.node, group))
     }
 
-    /// Returns the memory of the rows of each replica set, as its largest replica has them.
+    /// Returns, for each replica set, the bytes that rows take on its largest replica.
     pub(super) fn row_bytes(&self) -> BTreeMap<GroupId, u64> {
         let mut sets = BTreeMap::new();
         for host in &self.hosts {
@@ -83,8 +83,8 @@ impl World<'_> {
         sets
     }
 
-    /// Returns the share of one memory limit, in percent, that all rows take, if the home has
-    /// several owners although its database has not asked for that.
+    /// Returns the size of all rows, in percent of one memory limit. Returns `None` unless the home
+    /// has spread over several replica sets without a request to do so.
     fn spread_home_percent(&self) -> Option<u64> {
         if !self.plan.has(Feature::Homes) || self.plan.has(Feature::SpreadHome) {
             return None;
@@ -114,7 +114,7 @@ impl World<'_> {
     }
 
     /// Checks that the log entries which wait for a slow disk do not take an instance far beyond
-    /// its memory limit. It may also hold the log since its last snapshot.
+    /// its memory limit. An instance may also hold the log since its last snapshot.
     pub(super) fn check_buffers(&mut self) {
         let Some(log) = self.plan.limits.get(&Limit::LogBeforeSnapshotBytes) else { return };
         let excess = self.hosts.iter().find_map(|host| {

@@ -44,8 +44,8 @@ impl World<'_> {
         }
     }
 
-    /// Promotes a follower whose memory limit has been lowered, if the clients accept a leader that
-    /// lacks memory. The command must be refused, or the leader be replaced once it is full.
+    /// Promotes a replica whose memory limit has been lowered, if the plan's clients expect a lack
+    /// of memory. The cluster must refuse the command, or replace that leader once it is full.
     fn promote_smallest_replica(&mut self) {
         let Some(usual) = self.plan.limits.get(&Limit::MemoryBytes) else { return };
         let small = self.hosts.iter().find(|host| host.config.limits[&Limit::MemoryBytes] < *usual);

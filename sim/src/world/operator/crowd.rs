@@ -1,7 +1,7 @@
-//! A crowd of ordinary sessions that takes all the connections that an instance offers them. A
+//! A crowd of ordinary sessions that takes every connection that an instance allows them. A
 //! superuser must still be able to log in over TCP.
 //!
-//! The crowd comes when the other clients have finished, because those are superusers and could
+//! The crowd comes when the other clients have finished, because they are superusers and could
 //! take the reserved connections.
 
 use std::cell::Cell;

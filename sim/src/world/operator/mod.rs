@@ -8,8 +8,8 @@
 //! | this one | lowers a memory limit, or rolls a disk back | keep to the limit, or notice the loss |
 //! | `commands` | expels instances, even without room | refuse, finish, or report a stall |
 //! | `refusals` | expels instances that the cluster needs | refuse |
-//! | `controls`, `statements` | moves leaders and buckets, and verifies | harm no transaction |
-//! | `ballast`, `capacity` | fills the memory with large rows | move leaders and homes to where there is room |
+//! | `controls`, `statements` | moves leaders and buckets, verifies files | harm no transaction |
+//! | `ballast`, `capacity` | fills the memory with large rows | replace leaders, spread homes |
 //! | `crowd` | lets ordinary sessions take all connections | admit a superuser |
 //! | `probe` | reads readiness, alerts and views | report trouble, and only then |
 //!

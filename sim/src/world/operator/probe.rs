@@ -4,7 +4,7 @@
 //! - The ring's leader has an alert for an instance that is down.
 //! - A prepared transaction whose coordinator is down is listed as in doubt, unless it is resolved.
 //! - The ring's leader has an alert for a large home that has spread.
-//! - A leader without memory or disk space gives way to a replica that has them.
+//! - A leader without memory or disk space is replaced by a replica that has both.
 //! - An alert of trouble needs an earlier fault that can cause it, and ends in a healthy cluster.
 //!
 //! The cluster needs time to notice a condition, so a report is due only once the condition has
@@ -62,15 +62,15 @@ enum Omission {
     NotInDoubt((u16, u32), TransactionId),
     /// The home has had several owners since this time.
     NoAlertForSpread((u16, u32), u64),
-    /// This host leads this group without room.
+    /// The given host leads the given group, although it lacks memory or disk space.
     FullLeader((u16, u32), u16, GroupId),
 }
 
 impl Omission {
-    /// Returns the time that the cluster needs in addition to that for a report, in nanoseconds.
+    /// Returns the extra time that the cluster has to correct the condition, in nanoseconds.
     fn delay_ns(&self) -> u64 {
-        // One period each passes until an idle disk is measured, until a successor counts as
-        // stable, and until the governor's next check.
+        // Three steps take up to one period each: an idle disk is measured, a successor becomes
+        // stable, and the governor checks the leaders again.
         let periods = if matches!(self, Omission::FullLeader(..)) { 3 } else { 0 };
         periods * FULL_LEADER_PERIOD.as_nanos() as u64
     }

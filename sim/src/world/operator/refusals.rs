@@ -1,8 +1,8 @@
 //! Removals that could not finish, and that the cluster must therefore refuse.
 //!
-//! The operator asks for one whenever the simulator knows that it is unsafe and the ring's leader
-//! has had the time to know that too. That leader waits for new reports before it decides, so no fault
-//! may begin or end in the meantime.
+//! The operator asks for a removal whenever the simulator knows that it is unsafe and the ring's
+//! leader has had time to learn that. The leader waits for new reports before it decides, so no
+//! fault may begin or end in the meantime.
 
 use basalt_core::base::{GroupId, SqlResult};
 use basalt_core::message::Body;
@@ -28,13 +28,13 @@ const MARGIN_PERCENT: u64 = 10;
 /// The observations of earlier samples.
 #[derive(Default)]
 pub(super) struct Refusals {
-    /// The condition that every sample since this time has found.
+    /// The current condition, and the time since which every sample has found it.
     observed: Option<(Condition, u64)>,
     /// The reason why the last command is unsafe.
     reason: &'static str,
 }
 
-/// A reason for a refusal, during which no instance starts or stops and the ring keeps its leader.
+/// A reason for a refusal. A restart or a new leader of the ring makes it a different condition.
 #[derive(PartialEq, Eq)]
 struct Condition {
     reason: &'static str,
@@ -47,7 +47,7 @@ impl World<'_> {
     pub(super) fn try_unsafe_removal(&mut self) {
         let earlier = self.operator.refusals.observed.take();
         let notice_ms = REPORT_PERIODS * self.report_ms();
-        // Nothing is checked during an upgrade, and other changes could make a removal safe.
+        // The cluster checks no removal during an upgrade, and other changes could make one safe.
         let is_checked = self.keeps_faults_for(notice_ms)
             && self.upgrade.is_none()
             && !self.plan.has(Feature::Membership)
@@ -101,7 +101,7 @@ impl World<'_> {
     }
 
     /// Returns the command that expels one of three voters, if another one is down and all other
-    /// instances are well.
+    /// instances are healthy.
     fn expulsion_of_needed_voter(&self) -> Option<Body> {
         let [down] = self.hosts.iter().filter(|host| !host.is_healthy()).collect::<Vec<_>>()[..]
         else {
@@ -115,7 +115,7 @@ impl World<'_> {
         {
             return None;
         }
-        // A group without a quorum loses nothing by the removal.
+        // If another instance has an alert, the quorum may seem lost, and a removal is allowed.
         let own = format!("instance {} ", self.operator.probe.names.get(&down.config.node)?);
         let is_of_other =
             |alert: &String| alert.starts_with("instance ") && !alert.starts_with(&own);
