@@ -188,7 +188,8 @@ impl ClockSamples {
         is_reporting: impl Fn(InstanceId) -> bool,
     ) {
         let samples = self.samples.iter().filter(|(id, _)| is_reporting(**id));
-        // A start need not wait for confirmations if the clocks are close to the leader's own.
+        // Until the first agreement, an unconfirmed sample also counts if it is close to the
+        // leader's own clock, so that a starting cluster need not wait for confirmations.
         let own = (!clock.is_agreed()).then(|| epoch_of(clock.local));
         let is_usable = |sample: &&Sample| {
             let epoch = sample.to_leader(sample.reading.local_epoch);

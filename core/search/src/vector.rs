@@ -195,7 +195,8 @@ impl<'a> Vector<'a> {
         let last = self.entries().flat_map(Entry::positions).map(|at| at.word).max().unwrap_or(0);
         let shifted = other.entries().map(|entry| {
             let mut lexeme = entry.to_lexeme();
-            // As in PostgreSQL, the first word that reaches the last position keeps it.
+            // Positions are clamped to `POSITION_MAX`. As in PostgreSQL, only a lexeme's first
+            // occurrence at that position is kept, even if a later one has a higher weight.
             let mut is_full = last == POSITION_MAX
                 && self
                     .find(entry.bytes, false)

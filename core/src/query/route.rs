@@ -158,7 +158,7 @@ pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>)
 }
 
 /// Returns whether the transaction of `statement` keeps the snapshot of its first query on one
-/// leader, which also has all tables of `statement`.
+/// leader, and that leader owns all tables of `statement`.
 pub fn keeps_snapshot_on_one_leader(replicas: &Replicas, statement: &Statement<'_>) -> bool {
     let Some(transaction) = statement.context.transaction.as_deref() else { return false };
     let owner = || {

@@ -340,14 +340,14 @@ impl Instance {
         (transactions.locks.latest_wait(), rows.chain(tables).collect())
     }
 
-    /// Returns whether the local replica of the ring has the instance `id` as online.
+    /// Returns whether the local replica of the ring lists the instance `id` as online.
     pub fn is_online(&self, id: InstanceId) -> bool {
         let state = self.state.borrow();
         let known = state.replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
         known.is_some_and(|instance| instance.is_online())
     }
 
-    /// Returns how often this process has taken the snapshot from an open transaction.
+    /// Returns how often this process has revoked the snapshot of an open transaction.
     pub fn snapshot_revocations(&self) -> u64 {
         self.state.borrow().transactions.revocations()
     }

@@ -124,7 +124,7 @@ fn signed(value: f64, negative: bool) -> f64 {
 
 fn sind(x: f64) -> f64 {
     let (x, negative, _) = first_quadrant(x);
-    // As in PostgreSQL, only the sine can be negative zero.
+    // As in PostgreSQL, `sind` can return negative zero, unlike `cosd` and `tand`.
     if negative { -sine_in_quadrant(x) } else { sine_in_quadrant(x) }
 }
 

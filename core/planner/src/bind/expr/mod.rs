@@ -791,11 +791,11 @@ impl Binder<'_> {
         Ok(condition)
     }
 
-    /// Binds `input [NOT] IN (list)` for a row constructor, where it or an item has a cast.
+    /// Binds `input [NOT] IN (list)` if `input` is a row constructor, and it or an item is cast.
     ///
-    /// PostgreSQL's `transformAExprIn` puts several items without columns into an array, and so
-    /// compares them as composite values, whose NULLs are equal. It compares any other row
-    /// constructor field by field, in spite of the cast.
+    /// PostgreSQL's `transformAExprIn` puts the items that read no columns into an array if there
+    /// are several, and so compares them as composite values, whose NULLs are equal. It compares
+    /// any other row constructor field by field, in spite of the cast.
     fn cast_row_in_list(
         &mut self,
         input: &ast::Expr,
