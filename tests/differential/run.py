@@ -3,6 +3,7 @@
     cargo build --profile dist -p basalt-server
     cargo build --release -p basalt-sim
     tests/python -m tests.differential.run --seeds 0..100 [--replica-sets 3] [--move-buckets]
+        [--placement home|sharded]
 
 Starts both servers, and passes all other options to `basalt-sim sql`, which prints a script for
 each kind of mismatch. With --move-buckets, a further replica set keeps joining and leaving, so that
