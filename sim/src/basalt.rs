@@ -8,8 +8,7 @@ use basalt_core::base::{BucketId, DatabaseId, GroupId, TierBuckets};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::message::{
-    Body, ExecutionMode, FollowerRequest, ForwardedRequest, OutcomeNotice, Request, RequestKind,
-    ShardRequest,
+    Body, FollowerRequest, OutcomeNotice, Request, RequestKind, ShardRequest,
 };
 use basalt_core::plugin::PluginRequest;
 use basalt_core::runtime::Now;

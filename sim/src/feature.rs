@@ -103,7 +103,7 @@ features! {
         Disks "disks" 16 [] "I/O errors, corruption, power loss and torn files";
         Clocks "clocks" 9 [] "clocks that drift, jump and stop";
         Processes "processes" 14 [] "crashes, pauses, restarts and new addresses";
-        Mistakes "mistakes" 16 [] "an operator who copies a disk, or sets a wrong clock or limit";
+        Mistakes "mistakes" 16 [] "an operator who copies a disk, or sets a wrong clock, limit or firewall";
         Chains "chains" 10 [] "second faults during the election or restart that a first one causes";
         Sites "sites" 6 [Replicated] "data centers that are cut off or lose power";
         Membership "membership" 18 [Paced] "instances or replica sets that join and leave";

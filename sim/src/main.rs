@@ -184,7 +184,8 @@ struct SqlOptions {
     /// Maximum number of runs for shrinking the first mismatch of each kind.
     #[arg(long, default_value_t = 200)]
     shrink_runs: usize,
-    /// List the triples that were not covered, and fail if they are over 5% of all.
+    /// List the triples of statement form, table property and execution path that were not covered,
+    /// and fail if they are over 5% of all.
     #[arg(long)]
     thorough: bool,
 }

@@ -423,7 +423,8 @@ impl ErrorCauses {
     fn cause_of(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> Option<Waiver> {
         let (code, during) = (error.split(' ').next().unwrap_or_default(), request_period(request));
         let waiting = Period { from_ns: request.sent_ns, ..during };
-        let is_slow = self.has_waited(request, |of| of.leader_wait_ms / LEADER_WAIT_DIVISOR);
+        let is_slow =
+            self.has_waited(request, |timeouts| timeouts.leader_wait_ms / LEADER_WAIT_DIVISOR);
         let participants = self.participants(request, is_slow);
         let is_disturbed = self.is_disturbed(request, code, &participants);
         let is_commit_interrupted = || {

@@ -79,7 +79,7 @@ checks! {
     Liveness "liveness" "all clients finish once the cluster or a quorum has healed";
     ResponseTime "answers" "responses arrive in time after healing, and from spared replica sets";
     Reports "reports" "readiness, alerts and views report exactly the conditions that hold";
-    Memory "memory" "rows and sessions are within their memory limits in every turn";
+    Memory "memory" "rows, sessions and logs are within their memory limits in every turn";
     Resources "resources" "queues are empty when idle";
     Turns "turns" "turns are short; leaders do not change without faults";
     Crash "crash" "no assertion fails";

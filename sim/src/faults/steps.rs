@@ -224,7 +224,9 @@ fn burst(fault: Fault, rng: &mut Rng) -> Vec<Fault> {
     let repetitions = if fault.kind == FaultKind::StepDelay { rng.below(4) } else { 0 };
     let recovery = StepTrigger::generate(&[ProtocolStep::Resolve], rng);
     let recovery = recovery.fault(FaultKind::StepDelay, fault.at_ms, fault.for_ms.unwrap_or(0));
-    [vec![fault; 1 + repetitions as usize], vec![recovery; rng.below(4) as usize / 2]].concat()
+    let mut faults = vec![fault; 1 + repetitions as usize];
+    faults.extend((rng.below(4) >= 2).then_some(recovery));
+    faults
 }
 
 /// Generates power failures before which the target's disk has been stalled, since the step, for

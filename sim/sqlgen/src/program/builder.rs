@@ -262,16 +262,15 @@ impl Builder {
         const SNAPSHOTS: [&str; 3] =
             ["repeatable read", "repeatable read read only", "serializable read only"];
         let is_reader = self.rng.percent(30);
-        let only_reads = |kind: Kind| kind.group() == Group::Query && kind != Kind::LockingRead;
         let mut statements = Vec::new();
         for _ in 0..self.rng.between(2, 5) {
-            let own = self.pick_kind(|kind| kind.is_repeatable() && only_reads(kind) == is_reader);
+            let own = self.pick_kind(|kind| kind.is_repeatable() && kind.only_reads() == is_reader);
             statements.extend(own.and_then(|kind| self.statements(kind)).into_iter().flatten());
             let kind = match self.rng.below(10) {
                 0..4 if !is_reader => Some(Kind::LockProbe),
                 4..6 if !is_reader => Some(Kind::OnlineChange),
                 _ => {
-                    self.pick_kind(|kind| kind.is_repeatable() && !(is_reader && only_reads(kind)))
+                    self.pick_kind(|kind| kind.is_repeatable() && !(is_reader && kind.only_reads()))
                 }
             };
             self.is_focus_fixed = self.rng.percent(if is_reader { 30 } else { 80 });

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::builder::{Builder, error_statement};
 use super::model::Column;
 use super::templates::facts_of;
-use super::{Ending, Group, Kind, Statement, Step, Transaction};
+use super::{Ending, Kind, Statement, Step, Transaction};
 use crate::rng::SeededRng;
 
 /// The clause that places a table in the second tier, which only a cluster with tiers has.
@@ -67,28 +67,28 @@ pub fn generate(
 ) -> Workload {
     // The oracle restores the tables from their rows, which does not restore a sequence.
     let omitted = options.omitted.iter().copied().chain([Kind::AddSerialColumn, Kind::LargeTable]);
-    let mut builder = Builder::new(rng, &omitted.collect());
-    let accounts = *builder.rng.pick(&ACCOUNTS);
-    let mut author = Author {
-        builder,
+    let mut base = Builder::new(rng, &omitted.collect());
+    let accounts = *base.rng.pick(&ACCOUNTS);
+    let mut builder = WorkloadBuilder {
+        base,
         options,
         accounts,
         ledger_relations: 0,
         has_versions: false,
         earlier: Vec::new(),
     };
-    let setup = author.setup(clients.iter().any(|client| client.is_tenant));
+    let setup = builder.setup(clients.iter().any(|client| client.is_tenant));
     for client in &mut clients {
-        client.transactions = (0..length).map(|_| author.transaction(client)).collect();
+        client.transactions = (0..length).map(|_| builder.transaction(client)).collect();
     }
-    let relations = author.builder.model.relations.iter().filter(|table| table.is_table());
+    let relations = builder.base.model.relations.iter().filter(|table| table.is_table());
     let tables = relations.map(|table| &*table.name).chain(["journal", "open_commands"]);
     Workload { setup, tables: tables.map(str::to_owned).collect(), clients }
 }
 
 /// The generator of one workload.
-struct Author<'a> {
-    builder: Builder,
+struct WorkloadBuilder<'a> {
+    base: Builder,
     options: &'a Options,
     accounts: usize,
     /// The number of relations at the start of the model that are the ledger or its views.
@@ -99,40 +99,40 @@ struct Author<'a> {
     earlier: Vec<Vec<Statement>>,
 }
 
-impl Author<'_> {
+impl WorkloadBuilder<'_> {
     fn setup(&mut self, has_tenant: bool) -> Vec<Statement> {
         if !self.options.omitted.contains(&Kind::ColdTable) {
-            self.builder.allow(Kind::ColdTable);
+            self.base.allow(Kind::ColdTable);
         }
-        let mut setup = self.builder.prelude();
+        let mut setup = self.base.prelude();
         for at in 0..3 {
-            let mut statements = self.builder.create_table();
+            let mut statements = self.base.create_table();
             let create = &mut statements[0].text;
             let is_plain = !create.contains(" globally") && !create.contains(" partition by ");
-            if self.options.has_tiers && is_plain && self.builder.rng.percent(50) {
+            if self.options.has_tiers && is_plain && self.base.rng.percent(50) {
                 create.push_str(IN_TIER);
             }
             setup.append(&mut statements);
             if at == 0 {
-                setup.push(self.builder.load(Kind::Refill, 0));
-                self.ledger_relations = self.builder.model.relations.len();
+                setup.push(self.base.load(Kind::Refill, 0));
+                self.ledger_relations = self.base.model.relations.len();
             }
         }
         if has_tenant {
-            setup.extend(self.builder.statements(Kind::Policy).into_iter().flatten());
+            setup.extend(self.base.statements(Kind::Policy).into_iter().flatten());
         }
         self.has_versions = self.options.is_current
-            && !self.builder.model.relations[0].is_partitioned()
-            && self.builder.rng.percent(40);
+            && !self.base.model.relations[0].is_partitioned()
+            && self.base.rng.percent(40);
         setup.extend(self.templated(Kind::Ledger, &[]));
         for fact in self.facts() {
             setup.extend(self.templated(Kind::LedgerFeature, &[fact]));
         }
         for name in ["balance", "revision"] {
             let column = Column { is_key: true, ..Column::new(name.into(), "int4") };
-            self.builder.model.relations[0].columns.push(column);
+            self.base.model.relations[0].columns.push(column);
         }
-        self.builder.forbid(Kind::is_ddl);
+        self.base.forbid(Kind::is_ddl);
         for _ in 0..ROUTINES {
             let mut statements = self.generated(Kind::InRoutine);
             if !statements.is_empty() {
@@ -159,7 +159,7 @@ impl Author<'_> {
 
     /// Expands a template of `kind` for the ledger and another table.
     fn templated(&mut self, kind: Kind, facts: &[&str]) -> Vec<Statement> {
-        let builder = &mut self.builder;
+        let builder = &mut self.base;
         let others = builder.model.relations[self.ledger_relations..].iter();
         let table = builder.rng.choose(others.filter(|table| table.is_table()));
         let table = table.expect("the ledger is not the only table").clone();
@@ -185,10 +185,10 @@ impl Author<'_> {
     /// Generates `kind` as a program would. Writes, locking reads and cursors avoid the ledger.
     fn generated(&mut self, kind: Kind) -> Vec<Statement> {
         let hidden =
-            if only_reads(kind) && kind != Kind::Cursor { 0 } else { self.ledger_relations };
-        let ledger: Vec<_> = self.builder.model.relations.drain(..hidden).collect();
-        let statements = self.builder.statements(kind);
-        self.builder.model.relations.splice(..0, ledger);
+            if kind.only_reads() && kind != Kind::Cursor { 0 } else { self.ledger_relations };
+        let ledger: Vec<_> = self.base.model.relations.drain(..hidden).collect();
+        let statements = self.base.statements(kind);
+        self.base.model.relations.splice(..0, ledger);
         statements.unwrap_or_default()
     }
 
@@ -196,18 +196,18 @@ impl Author<'_> {
     fn statements(&mut self, client: &Client, fits: impl Fn(Kind) -> bool) -> Vec<Statement> {
         let facts = [self.facts(), Vec::from_iter(client.is_tenant.then_some("tenant"))].concat();
         loop {
-            let statements = match self.builder.rng.below(100) {
+            let statements = match self.base.rng.below(100) {
                 0..14 => self.templated(Kind::LedgerQuery, &facts),
                 // A policy could hide one side of a transfer.
                 14..34 if !client.is_tenant => self.templated(Kind::Transfer, &facts),
                 34..54 => self.templated(Kind::ReadAndWrite, &facts),
-                54..74 => self.builder.rng.choose(&self.earlier).cloned().unwrap_or_default(),
+                54..74 => self.base.rng.choose(&self.earlier).cloned().unwrap_or_default(),
                 _ => {
                     let is_drawn = |kind: Kind| {
                         kind.is_repeatable()
                             || matches!(kind, Kind::Cursor | Kind::CopyFrom | Kind::CopyTo)
                     };
-                    let kind = self.builder.pick_kind(|kind| is_drawn(kind) && fits(kind));
+                    let kind = self.base.pick_kind(|kind| is_drawn(kind) && fits(kind));
                     let statements = kind.map(|kind| self.generated(kind)).unwrap_or_default();
                     self.earlier.push(statements.clone());
                     statements
@@ -221,7 +221,7 @@ impl Author<'_> {
 
     fn transaction(&mut self, client: &Client) -> Transaction {
         let is_owner = !client.is_tenant && !client.is_read_committed;
-        match self.builder.rng.below(100) {
+        match self.base.rng.below(100) {
             0..4 => return Transaction::Audit,
             4..6 if is_owner => {
                 return Transaction::Probe(self.templated(Kind::InternalCommit, &[]));
@@ -231,37 +231,31 @@ impl Author<'_> {
             }
             _ => {}
         }
-        let is_reader =
-            client.is_read_committed && client.is_tenant || self.builder.rng.percent(30);
+        let is_reader = client.is_read_committed && client.is_tenant || self.base.rng.percent(30);
         let fits = |kind: Kind| match client.is_read_committed {
-            false => !is_reader || only_reads(kind),
-            true if is_reader => only_reads(kind) && kind != Kind::Cursor,
+            false => !is_reader || kind.only_reads(),
+            true if is_reader => kind.only_reads() && kind != Kind::Cursor,
             true => kind == Kind::Transfer,
         };
         let mut first = self.statements(client, fits);
-        if first.len() == 1 && self.builder.rng.percent(50) {
+        if first.len() == 1 && self.base.rng.percent(50) {
             return Transaction::Single(first.remove(0));
         }
         let mut steps: Vec<Step> = first.into_iter().map(Step::Statement).collect();
-        for _ in 0..self.builder.rng.between(1, 2) {
+        for _ in 0..self.base.rng.between(1, 2) {
             let mut more: Vec<_> =
                 self.statements(client, fits).into_iter().map(Step::Statement).collect();
             // At READ COMMITTED, a rollback releases the locks that keep earlier replies current.
-            if !client.is_read_committed && self.builder.sometimes(Kind::Savepoint, 25) {
-                let fails = self.builder.rng.percent(20);
+            if !client.is_read_committed && self.base.sometimes(Kind::Savepoint, 25) {
+                let fails = self.base.rng.percent(20);
                 more.extend(fails.then(|| Step::Statement(error_statement())));
-                more = vec![Step::Savepoint { steps: more, is_kept: self.builder.rng.percent(60) }];
+                more = vec![Step::Savepoint { steps: more, is_kept: self.base.rng.percent(60) }];
             }
             steps.append(&mut more);
         }
-        let is_read_only = is_reader && self.builder.sometimes(Kind::ReadOnly, 50);
+        let is_read_only = is_reader && self.base.sometimes(Kind::ReadOnly, 50);
         let begin = if is_read_only { "begin read only" } else { "begin" }.to_owned();
-        let ending = if self.builder.rng.percent(10) { Ending::Rollback } else { Ending::Commit };
+        let ending = if self.base.rng.percent(10) { Ending::Rollback } else { Ending::Commit };
         Transaction::Block { begin, steps, ending }
     }
-}
-
-/// Returns whether the statements of `kind` neither write nor lock rows.
-fn only_reads(kind: Kind) -> bool {
-    kind.group() == Group::Query && kind != Kind::LockingRead
 }

@@ -275,9 +275,16 @@ impl Kind {
             && !matches!(self, Kind::CopyTo | Kind::CopyFrom)
     }
 
+    /// Returns whether the statement neither writes nor locks rows.
+    pub fn only_reads(self) -> bool {
+        self.group() == Group::Query && self != Kind::LockingRead
+    }
+
     /// Returns whether only [concurrent](super::concurrent) clients use the kind.
     pub fn is_concurrent(self) -> bool {
-        (Kind::Ledger..=Kind::Maintenance).contains(&self)
+        use Kind::*;
+        [Ledger, LedgerFeature, LedgerQuery, Transfer, ReadAndWrite, InternalCommit, Maintenance]
+            .contains(&self)
     }
 
     /// Returns the kind called `name`, or all kinds of the group called `name`. The result is empty

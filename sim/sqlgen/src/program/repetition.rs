@@ -182,7 +182,7 @@ impl Builder {
 
 /// Returns the facts by which a routine is chosen for `text`, a statement of `kind`.
 fn facts_of(kind: Kind, text: &str) -> Vec<&'static str> {
-    let reads = kind.group() == Group::Query && kind != Kind::LockingRead;
+    let reads = kind.only_reads();
     let returns_rows = match kind {
         Kind::SeveralWrites => text.starts_with("with a "),
         _ => reads || text.starts_with("select") || text.contains(" returning "),

@@ -65,13 +65,19 @@ pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) ->
                 ending: Ending::Commit,
             };
             let setup = workload.setup.iter().filter(|_| client.is_tenant);
-            let hidden_rows = setup.filter_map(|statement| {
+            let forbidden_details = setup.filter_map(|statement| {
                 let rest = statement.text.strip_suffix(" enable row level security")?;
                 Some(format!(") of relation \"{}\"", rest.strip_prefix("alter table ")?))
             });
             let (client, history) = (client.clone(), history.clone());
-            Runner { session, number, client, history, hidden_rows: hidden_rows.collect() }
-                .run(audit)
+            Runner {
+                session,
+                number,
+                client,
+                history,
+                forbidden_details: forbidden_details.collect(),
+            }
+            .run(audit)
         })
     };
     workload.clients.iter().enumerate().map(start).collect()
@@ -83,7 +89,7 @@ struct Runner {
     client: concurrent::Client,
     history: Rc<RefCell<Vec<Execution>>>,
     /// For each table whose policy applies, the text that would follow a leaked key in an error.
-    hidden_rows: Vec<String>,
+    forbidden_details: Vec<String>,
 }
 
 impl Runner {
@@ -133,7 +139,7 @@ impl Runner {
                 Ok(reply) if !is_plausible(&request, reply) => {
                     return Err(Problem::Violation(format!("{request} returned {reply}")));
                 }
-                Err(lost) if self.hidden_rows.iter().any(|row| lost.reason.contains(row)) => {
+                Err(lost) if self.forbidden_details.iter().any(|row| lost.reason.contains(row)) => {
                     let problem = format!("an error shows a row despite its policy: {lost:?}");
                     return Err(Problem::Violation(problem));
                 }

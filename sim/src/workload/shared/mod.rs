@@ -33,9 +33,8 @@ pub fn contents(workload: &Workload) -> Vec<String> {
 
 /// Returns a query that returns true in every committed state of `workload`.
 pub fn invariant(workload: &Workload) -> String {
-    let tables = tables(workload);
-    let (ledger, open_commands) = (&tables[0], &tables[tables.len() - 1]);
-    format!("select sum(balance) = 0 and not exists (table {open_commands}) from {ledger}")
+    let condition = "sum(balance) = 0 and not exists (table app_main.open_commands)";
+    namespace().request(&format!("select {condition} from app_main.{}", workload.tables[0])).text
 }
 
 /// One execution of a transaction, which must appear to happen at one instant between its times.

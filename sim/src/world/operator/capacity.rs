@@ -30,7 +30,7 @@ impl Host {
     /// Returns the memory use of the instance, and all the bytes that it accounts for.
     pub(super) fn memory(&self) -> (MemoryView, u64) {
         let instance = self.process.as_ref().map(|process| &process.node.instance);
-        instance.map(|of| (of.memory_view(), of.counted_bytes())).unwrap_or_default()
+        instance.map(|node| (node.memory_view(), node.counted_bytes())).unwrap_or_default()
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -115,7 +115,7 @@ impl World<'_> {
 
     /// Checks that the log entries which wait for a slow disk do not take an instance far beyond
     /// its memory limit. An instance may also hold the log since its last snapshot.
-    pub(super) fn check_buffers(&mut self) {
+    pub(super) fn check_log_memory(&mut self) {
         let Some(log) = self.plan.limits.get(&Limit::LogBeforeSnapshotBytes) else { return };
         let excess = self.hosts.iter().find_map(|host| {
             let (MemoryView { session_bytes, limit, .. }, counted) = host.memory();

@@ -76,7 +76,7 @@ impl World<'_> {
         self.retry_recovery();
         self.control_when_due();
         self.check_moves_by_load();
-        self.check_buffers();
+        self.check_log_memory();
         self.probe();
         self.try_unsafe_removal();
     }

@@ -48,11 +48,12 @@ impl World<'_> {
         let earlier = self.operator.refusals.observed.take();
         let notice_ms = REPORT_PERIODS * self.report_ms();
         // The cluster checks no removal during an upgrade, and other changes could make one safe.
-        let is_checked = self.keeps_faults_for(notice_ms)
+        let is_checked = self.are_faults_stable_for(notice_ms)
             && self.upgrade.is_none()
             && !self.plan.has(Feature::Membership)
             && self.hosts.iter().all(|host| !host.is_damaged);
-        let is_leader = |host: &&Host| host.is_healthy() && leads(host, |of| of == GroupId::RING);
+        let is_leader =
+            |host: &&Host| host.is_healthy() && leads(host, |group| group == GroupId::RING);
         let leader = self.hosts.iter().find(is_leader).filter(|_| is_checked);
         let Some(leader) = leader.map(|host| host.config.node) else { return };
         let (command, reason) = if let Some(command) = self.expulsion_of_needed_voter() {
@@ -76,7 +77,7 @@ impl World<'_> {
 
     /// Returns whether the fault phase continues for `period_ms`, and no fault that can cause
     /// errors begins, strikes or ends until then.
-    fn keeps_faults_for(&self, period_ms: u64) -> bool {
+    fn are_faults_stable_for(&self, period_ms: u64) -> bool {
         let now_ms = (self.now_ns - self.chaos_start_ns) / 1_000_000;
         let until_ms = now_ms + period_ms;
         let lasts = |fault: &Fault| {
