@@ -746,8 +746,8 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let is_cast_row = |expr| is_row_or_its_cast(expr) && row_fields(expr).is_none();
-        if is_row_or_its_cast(input) && (is_cast_row(input) || list.iter().any(is_cast_row)) {
+        let is_row = matches!(input.without_parens(), ast::Expr::Row(..));
+        if is_cast_row(input) || is_row && list.iter().any(is_cast_row) {
             return self.cast_row_in_list(input, list, negated, at);
         }
         if row_fields(input).is_some() {
@@ -794,8 +794,9 @@ impl Binder<'_> {
     /// Binds `input [NOT] IN (list)` if `input` is a row constructor, and it or an item is cast.
     ///
     /// PostgreSQL's `transformAExprIn` puts the items that read no columns into an array if there
-    /// are several, and so compares them as composite values, whose NULLs are equal. It compares
-    /// any other row constructor field by field, in spite of the cast.
+    /// are several and all have the named type of `input`. It thus compares them as composite
+    /// values, whose NULLs are equal. It compares any other row constructor field by field, in
+    /// spite of the cast.
     fn cast_row_in_list(
         &mut self,
         input: &ast::Expr,
@@ -803,29 +804,55 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let input = self.operand(input, at)?;
-        let items = list.iter().map(|item| self.operand(item, at));
-        let items = items.collect::<SqlResult<Vec<Expr>>>()?;
-        let has_array = items.iter().filter(|item| !item.reads_columns()).count() > 1;
+        let left = self.list_operand(input, at)?;
+        let items = list.iter().map(|item| self.list_operand(item, at));
+        let items = items.collect::<SqlResult<Vec<ListOperand>>>()?;
+        let fits_array = |item: &ListOperand| {
+            let ty = item.value.as_ref().map(Expr::ty);
+            left.value.as_ref().is_some_and(|left| {
+                left.ty() != SqlType::Record
+                    && (ty == Some(left.ty()) || ty == Some(SqlType::Unknown))
+            })
+        };
+        let constants = items.iter().filter(|item| !item.reads_columns());
+        let has_array = constants.clone().count() > 1 && constants.into_iter().all(fits_array);
         let (mut any, mut composites) = (Vec::new(), Vec::new());
-        for (written, item) in list.iter().zip(items) {
-            let is_by_field = is_row_or_its_cast(written) && (item.reads_columns() || !has_array);
-            match (&input, item) {
-                (Expr::Row { fields: left, .. }, Expr::Row { fields: right, .. })
-                    if is_by_field =>
-                {
-                    check_same_width(left.len(), right.len())?;
-                    let pairs = left.iter().cloned().zip(right);
-                    let equal = pairs.map(|(left, right)| self.exprs.binary("=", left, right));
-                    any.push(Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?));
-                }
-                (_, item) => composites.push(item),
+        for item in items {
+            let is_in_array = has_array && !item.reads_columns();
+            if item.value.is_some() && (item.fields.is_empty() || is_in_array) {
+                composites.extend(item.value);
+                continue;
             }
+            check_same_width(left.fields.len(), item.fields.len())?;
+            let pairs = left.fields.iter().cloned().zip(item.fields);
+            let equal = pairs.map(|(left, right)| self.exprs.binary("=", left, right));
+            any.push(Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?));
         }
         if !composites.is_empty() {
+            let input = left.value.map_or_else(|| self.operand(input, at), Ok)?;
             any.push(self.exprs.in_list(input, composites, false)?);
         }
         if negated { self.exprs.not(Expr::or(any)) } else { Ok(Expr::or(any)) }
+    }
+
+    fn list_operand(
+        &mut self,
+        expr: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<ListOperand> {
+        if let Some(fields) = self.row_constructor(expr, at)? {
+            return Ok(ListOperand { value: None, fields });
+        }
+        let value = self.operand(expr, at)?;
+        let row = match &value {
+            Expr::Cast { input, ty: SqlType::Record, .. } => input,
+            value => value,
+        };
+        let fields = match row {
+            Expr::Row { fields, .. } if is_cast_row(expr) => fields.clone(),
+            _ => Vec::new(),
+        };
+        Ok(ListOperand { value: Some(value), fields })
     }
 
     fn between(
@@ -1048,10 +1075,22 @@ fn is_empty_array(expr: &ast::Expr) -> bool {
     matches!(expr.without_parens(), ast::Expr::Array(parts) if parts.iter().all(is_empty_array))
 }
 
-/// Returns whether `expr` is a row constructor with several fields, or a cast of one.
-fn is_row_or_its_cast(expr: &ast::Expr) -> bool {
-    match expr {
-        ast::Expr::Nested(expr) | ast::Expr::Cast { expr, .. } => is_row_or_its_cast(expr),
-        _ => row_fields(expr).is_some(),
+/// An operand of an `IN` that compares rows.
+struct ListOperand {
+    /// The value, or `None` for a row constructor without a cast, whose literals have no type yet.
+    value: Option<Expr>,
+    /// The fields if the operand is a row constructor, and otherwise none.
+    fields: Vec<Expr>,
+}
+
+impl ListOperand {
+    fn reads_columns(&self) -> bool {
+        self.value.iter().chain(&self.fields).any(Expr::reads_columns)
     }
+}
+
+/// Returns whether `expr` is a row constructor with one or more casts.
+fn is_cast_row(expr: &ast::Expr) -> bool {
+    let ast::Expr::Cast { expr, .. } = expr.without_parens() else { return false };
+    matches!(expr.without_parens(), ast::Expr::Row(..)) || is_cast_row(expr)
 }

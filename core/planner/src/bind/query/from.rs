@@ -1009,8 +1009,11 @@ fn merge_using_columns(
         let right = left_width + right;
         let types = [scope.columns[*left].ty, scope.columns[right].ty];
         let is_wider = || {
-            types[0] != types[1]
-                && overload::common_type("JOIN/USING", &types).is_ok_and(|ty| ty == types[1])
+            if types[0] == types[1] {
+                // Different type modifiers have none in common.
+                return scope.columns[*left].typmod != -1 && scope.columns[right].typmod == -1;
+            }
+            overload::common_type("JOIN/USING", &types).is_ok_and(|ty| ty == types[1])
         };
         let (visible, hidden) =
             if prefers_right || is_inner && is_wider() { (right, *left) } else { (*left, right) };
