@@ -526,7 +526,7 @@ fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
 /// starts on a new line, and is empty if the plan has no generated SQL.
 fn describe_script(shrunk: &ShrinkResult) -> String {
     const LINES_MAX: usize = 40;
-    if shrunk.plan.sql.is_none() {
+    if shrunk.plan.sql.is_none() && shrunk.plan.shared.is_none() {
         return String::new();
     }
     let script = failure_report::sql_script(&shrunk.plan, &shrunk.verdict);

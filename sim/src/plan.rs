@@ -367,6 +367,9 @@ impl Plan {
         if let Some(dc) = dcs.find(|dc| **dc >= topology.dcs()) {
             return Err(format!("invalid plan: data center {dc} is not in latency_us"));
         }
+        if plan.has(Feature::Ballast) && !plan.limits.contains_key(&Limit::MemoryBytes) {
+            return Err("invalid plan: ballast needs the limit memory_bytes".to_owned());
+        }
         Ok(plan)
     }
 

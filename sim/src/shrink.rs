@@ -6,9 +6,10 @@
 //! has its own random stream, so removing one element does not shift the random choices of the
 //! others.
 
+use std::cmp::Reverse;
 use std::time::Instant;
 
-use basalt_sqlgen::program;
+use basalt_sqlgen::program::{self, Program};
 
 use crate::check::Check;
 use crate::faults::FaultBudget;
@@ -103,11 +104,12 @@ pub fn shrink(
     Some(ShrinkResult { plan: shrinker.best, verdict: shrinker.verdict, runs: shrinker.runs })
 }
 
-/// Returns the failed check and, for a crash, the line that locates the panic. The messages of the
-/// other checks name clients and times, which change as the plan shrinks.
+/// Returns the failed check, and the line that locates a panic or tells a missing serial order from
+/// a failure of the reference. Other messages name clients and times, which change in shrinking.
 fn symptom(verdict: &Verdict) -> Option<(Check, Option<&str>)> {
     let failure = verdict.failure.as_ref()?;
-    Some((failure.check, failure.message.lines().next().filter(|_| failure.check == Check::Crash)))
+    let has_fixed_start = matches!(failure.check, Check::Crash | Check::Replay);
+    Some((failure.check, failure.message.lines().next().filter(|_| has_fixed_start)))
 }
 
 impl Shrinker<'_> {
@@ -154,14 +156,40 @@ impl Shrinker<'_> {
         self.attempt_edit(|plan| plan.feed = None);
     }
 
+    /// Removes the transactions on shared tables, and then their statements and the unused setup.
     fn shrink_shared(&mut self) {
         let Some(shared) = self.best.shared.clone() else { return };
-        for (k, client) in shared.clients.into_iter().enumerate() {
-            self.minimize(client.transactions, |plan, transactions| {
-                if let Some(shared) = &mut plan.shared {
-                    shared.clients[k].transactions = transactions;
-                }
-            });
+        // Interleave the clients, so that one attempt removes the same period from all of them.
+        let mut all = Vec::new();
+        for (k, client) in shared.clients.iter().enumerate() {
+            all.extend(client.transactions.iter().enumerate().map(|(at, one)| (at, k, one)));
+        }
+        all.sort_by_key(|(at, ..)| Reverse(*at));
+        self.minimize(all, |plan, kept| {
+            for (k, client) in plan.shared.iter_mut().flat_map(|all| &mut all.clients).enumerate() {
+                let own = kept.iter().rev().filter(|(_, owner, _)| *owner == k);
+                client.transactions = own.map(|(.., one)| (*one).clone()).collect();
+            }
+        });
+        // Half of a transfer, or a missing object, would violate an invariant in any database.
+        if symptom(&self.verdict).is_some_and(|(check, _)| check == Check::Invariants) {
+            return;
+        }
+        self.minimize(shared.setup.iter().rev().collect(), |plan, kept| {
+            let setup = || kept.iter().rev().map(|statement| (*statement).clone()).collect();
+            plan.shared.iter_mut().for_each(|shared| shared.setup = setup());
+        });
+        let clients = self.best.shared.iter().flat_map(|shared| shared.clients.clone());
+        for (k, client) in clients.collect::<Vec<_>>().into_iter().enumerate() {
+            // At READ COMMITTED, a statement may rely on the locks of an earlier one.
+            if !client.is_read_committed {
+                program::shrink(&Program { transactions: client.transactions }, &mut |smaller| {
+                    self.attempt_edit(|plan| {
+                        let shared = plan.shared.as_mut().expect("the workload is kept");
+                        shared.clients[k].transactions.clone_from(&smaller.transactions);
+                    })
+                });
+            }
         }
     }
 

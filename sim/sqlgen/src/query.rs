@@ -169,6 +169,8 @@ impl Generator<'_> {
         let keys = keys.join(", ");
         let group = match self.rng.below(10) {
             _ if columns.is_empty() => String::new(),
+            // PostgreSQL 15 does not sort by a key that a condition fixes, even if a set omits it.
+            _ if self.is_plain => format!(" group by {keys}"),
             0 => format!(" group by rollup ({keys})"),
             1 => format!(" group by cube ({keys})"),
             2 => format!(" group by grouping sets (({keys}), ({}), ())", columns[0].text),

@@ -76,6 +76,8 @@ const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
 const ID_TABLE: &str = "of relation \"transaction_ids\"";
 /// The message for a statement whose row versions are gone.
 const TOO_OLD: &str = "snapshot too old";
+/// The end of a conflict that names neither the row nor its writer.
+const HIDDEN_WRITER: &str = "\" was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
 
@@ -102,7 +104,8 @@ macro_rules! invented {
 
 /// Errors without any cause. Each has the coverage marks that count how often it is excused all the
 /// same, in runs without and with faults.
-pub const INVENTED: [(&str, [&str; 2]); 8] = invented![
+pub const INVENTED: [(&str, [&str; 2]); 9] = invented![
+    "40001 A row of relation \"lists\" was changed by another transaction",
     "40001 data that it read was changed by another transaction",
     "40001 rows that it used have moved to another replica set",
     "40001 the leader changed or the snapshot became too old",
@@ -350,7 +353,7 @@ impl ErrorCauses {
                     && writes_or_locks(op)
                     && row.is_none_or(|(table, key)| may_write_row(op, table, key))
             }
-            // The rows of shared tables are verified by `conflict_evidence`.
+            // The logs confirm the row and the writer, in `conflict_evidence`.
             (None, None) => other.workload == request.workload && may_write(&other.text),
             _ => false,
         })
@@ -388,19 +391,34 @@ impl ErrorCauses {
     fn is_canceled(&self, request: &RequestRecord, faults: &[Period]) -> bool {
         let cancels = |other: &RequestRecord| matches!(other.op, Some(Op::Cancel { .. }));
         let sets_timeout = |own: &RequestRecord| {
-            own.client == request.client && own.text.contains("statement_timeout")
+            own.client == request.client
+                && own.from_ns <= request.until_ns
+                && own.text.contains("statement_timeout")
         };
         // The clock of an instance can be fast, or jump.
         let lasted_ms = (request.until_ns - request.from_ns) / 1_000_000;
         let has_expired = |timeout_ms: u64| {
             2 * lasted_ms >= timeout_ms
-                || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
+                || self.disturbances.has_struck(
+                    &[FaultKind::MonoJump],
+                    &[request.node],
+                    request.until_ns,
+                )
         };
         // A cancellation takes effect before its own reply, unless a fault delays it.
         let lag_ns = if self.timeouts.is_some() { self.notice_ns } else { 0 };
         self.concurrent(request, lag_ns, faults).any(cancels)
             || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
             || request.op.is_none() && self.requests.iter().any(sets_timeout)
+    }
+
+    /// Returns whether the client of `request` has assumed a role other than the superuser.
+    fn has_role(&self, request: &RequestRecord) -> bool {
+        self.requests.iter().any(|own| {
+            own.client == request.client
+                && own.from_ns <= request.until_ns
+                && ["role app", "authorization app"].iter().any(|words| own.text.contains(words))
+        })
     }
 
     /// Returns whether `request` belongs to a block that was declared `READ ONLY`.
@@ -556,6 +574,10 @@ impl ErrorCauses {
         match claim {
             Claim::Nothing if !self.has_recovery => return None,
             Claim::Cycle if !self.disturbances.lock_waits.confirms(error, during) => return None,
+            // The logs confirm a writer that is named. Only a lack of privileges may hide it.
+            Claim::Write if error.contains(HIDDEN_WRITER) && !self.has_role(request) => {
+                return None;
+            }
             Claim::Move => return self.cause_of_move(request, participants),
             Claim::Loss => {
                 // A global snapshot is lost if a table changes between its two steps.

@@ -243,7 +243,10 @@ impl Servers {
             };
             let results = [describe(Ok(&expected)), describe(actual.reply.as_ref())];
             let role = if is_under_role(&script) { "" } else { "as superuser" };
-            let source = format!("{role}\n{request}\n{}", definition_of(request, &script));
+            let is_unvalidated =
+                |line: &str| line.contains(" references ") && line.contains(" not valid");
+            let keys = if script.lines().any(is_unvalidated) { "with orphans" } else { "" };
+            let source = format!("{role} {keys}\n{request}\n{}", definition_of(request, &script));
             let has_diverged = !is_undone && !is_harmless(&expected, &actual);
             if let Some(reason) = accepted::reason(&results, &source) {
                 outcome.accepted.push(reason);

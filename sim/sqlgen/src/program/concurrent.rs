@@ -194,7 +194,10 @@ impl WorkloadBuilder<'_> {
 
     /// Generates some consecutive statements for `client`, whose kinds satisfy `fits`.
     fn statements(&mut self, client: &Client, fits: impl Fn(Kind) -> bool) -> Vec<Statement> {
-        let facts = [self.facts(), Vec::from_iter(client.is_tenant.then_some("tenant"))].concat();
+        let mut facts = self.facts();
+        let is_keyless = self.base.model.relations[0].properties.contains(&Kind::Keyless);
+        facts.extend(client.is_tenant.then_some("tenant"));
+        facts.extend(is_keyless.then_some("keyless-ledger"));
         loop {
             let statements = match self.base.rng.below(100) {
                 0..14 => self.templated(Kind::LedgerQuery, &facts),

@@ -171,7 +171,8 @@ with u as (update $LEDGER set revision = revision where id = $A returning id, xm
 
 --: read-and-write
 update $LEDGER set revision = [[(select count(*) from $TABLE as x where $KEY);;
-    (select abs(balance) from $LEDGER where id = $B);;abs(others(id)) % 9;;journaled()]]
+    (select coalesce(max(abs(balance)), 0) from $LEDGER where id = $B);;
+    coalesce(abs(others(id)) % 9, 0);;journaled()]]
     where id [[=;;=;;<=]] $A returning id, revision
 
 -- Write skew. A read set records columns, and changes its representation after many lookups.
@@ -195,7 +196,7 @@ select x.id, x.$COLUMN from $TABLE as x where [[$KEY;;$CONDITION;;x.$INTEGER > $
 --: read-and-write
 select advance($A) where [[;;not]] exists (select from $TABLE where id = $B)
 
---: read-and-write
+--: read-and-write !keyless-ledger
 declare locked cursor for select id, balance[[;;, (select count(*) from $TABLE where id > l.id)]]
     from $LEDGER as l where id <= 6 order by id [[;;desc]] [[;;limit 4]] for update of l
 fetch [[1;;3]] from locked

@@ -47,7 +47,7 @@ impl World<'_> {
                 if !is_superuser {
                     return guest(&mut session, &stage, number).await;
                 }
-                let result = superuser(&mut session, &stage).await;
+                let result = superuser(&mut session, &stage, number - 1).await;
                 stage.set(Stage::Over);
                 result
             };
@@ -70,7 +70,7 @@ async fn guest(session: &mut Session, stage: &Cell<Stage>, number: u64) -> Resul
     Ok(())
 }
 
-async fn superuser(session: &mut Session, stage: &Cell<Stage>) -> Result<(), Problem> {
+async fn superuser(session: &mut Session, stage: &Cell<Stage>, limit: u64) -> Result<(), Problem> {
     let create = session.request(&format!("create role guest login password '{PASSWORD}'"));
     // A tight limit can refuse the role.
     if session.insist(create).await?.error.is_some() {
@@ -79,7 +79,10 @@ async fn superuser(session: &mut Session, stage: &Cell<Stage>) -> Result<(), Pro
     session.close();
     session.sleep(CLOSE_NS).await?;
     stage.set(Stage::Entering(0));
-    while matches!(stage.get(), Stage::Entering(_)) {
+    while let Stage::Entering(guests) = stage.get() {
+        if guests > limit {
+            return Err(Problem::Violation(format!("{guests} sessions exceed the limit {limit}")));
+        }
         session.sleep(POLL_NS).await?;
     }
     // Sessions whose clients have vanished can leave no room for any guest.
