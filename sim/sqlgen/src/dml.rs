@@ -71,7 +71,12 @@ impl Generator<'_> {
                 tree![
                     "with changed as (",
                     self.change_without_returning(inner, table),
-                    " returning 1 as one) select count(*), sum(one) from changed"
+                    " returning 1 as one) select ",
+                    *self.rng.pick(&[
+                        "count(*), sum(one) from changed",
+                        "* from changed",
+                        "where false"
+                    ])
                 ]
             }
         }
@@ -151,6 +156,7 @@ impl Generator<'_> {
         let (first, second) = (self.rng.between(1, 16), self.rng.between(1, 24));
         match self.rng.below(6) {
             0..3 if self.parameter == Some("int4") => "x.id = $1".to_owned(),
+            0 => format!("x.id = {}", self.hot_key),
             0..3 => format!("x.id = {first}"),
             3 => format!("x.id in ({first}, {second})"),
             4 => format!("x.id between {first} and {}", first + 3),
@@ -192,17 +198,25 @@ impl Generator<'_> {
         Tree::list(", ", chosen.iter().map(assignment).collect())
     }
 
+    /// Sometimes picks an integer column of `source` that is not its key, by which to join it.
+    fn reference_in(&mut self, source: &Table) -> Option<String> {
+        let columns = source.columns[1..].iter().filter(|column| column.ty == "int4");
+        self.rng.choose(columns).filter(|_| self.rng.percent(40)).map(|column| column.name.clone())
+    }
+
     fn update(&mut self, table: &Table) -> Tree {
         let tables = self.tables;
         let other = self.rng.percent(40).then(|| self.rng.pick(tables));
+        // If several source rows can match, the new values must not depend on them.
+        let reference = other.and_then(|other| self.reference_in(other));
         let mut sources = vec![table.source("x")];
-        sources.extend(other.map(|other| other.source("y")));
+        sources.extend(other.filter(|_| reference.is_none()).map(|other| other.source("y")));
         let (set, condition) = self.with_scope(sources, |generator| {
             (generator.assignments(table, true), generator.target_condition())
         });
         let from = other.map_or(Tree::empty(), |other| format!(" from {} as y", other.name).into());
-        // Join on the primary key, so that each target row matches at most one source row.
-        let join = if other.is_some() { "x.id = y.id and " } else { "" };
+        let key = reference.as_deref().unwrap_or("id");
+        let join = other.map_or(String::new(), |_| format!("x.id = y.{key} and "));
         tree![format!("update {} as x set ", table.name), set, from, " where ", join, condition]
     }
 

@@ -123,6 +123,8 @@ pub struct Generator<'a> {
     pub calls_routines: bool,
     /// The type of `$1`, if the statement has a parameter.
     pub parameter: Option<Type>,
+    /// The key that conditions and new rows prefer, so that consecutive statements meet in a row.
+    pub hot_key: usize,
     /// The number of `FROM` items so far that read a table or a common table expression.
     pub scans: usize,
     aliases: usize,
@@ -144,6 +146,7 @@ impl<'a> Generator<'a> {
             is_plain: false,
             calls_routines: false,
             parameter: None,
+            hot_key: 1,
             scans: 0,
             aliases: 0,
         }

@@ -4,7 +4,7 @@
 //! which the full grammar rarely produces. A statement with only plain expressions reaches the
 //! optimizer's rewrites, and its conditions are true for some rows and false for others.
 
-use crate::expression::{Generator, Scope};
+use crate::expression::Generator;
 use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::Type;
@@ -40,13 +40,19 @@ impl Generator<'_> {
         if is_parameter { "$1".to_owned() } else { self.rng.below(CONSTANT_MAX + 1).to_string() }
     }
 
+    /// Picks an integer column of an enclosing query, if there is one that may be referenced.
+    fn outer_column(&mut self) -> Option<String> {
+        // An aggregate with a reference to an outer query might belong to that query.
+        if self.scopes.len() == 1 || self.scopes.iter().any(|scope| scope.is_aggregating) {
+            return None;
+        }
+        let outer = self.rng.below(self.scopes.len() - 1);
+        self.integer_column(outer)
+    }
+
     /// Generates a comparison of `column` with a column of an enclosing query.
     fn correlation(&mut self, column: &str) -> Option<String> {
-        // An aggregate with a reference to an outer query might belong to that query.
-        let is_aggregating = |scope: &Scope| scope.is_aggregating;
-        let outer = self.rng.below(self.scopes.len() - 1);
-        let outer =
-            self.integer_column(outer).filter(|_| !self.scopes.iter().any(is_aggregating))?;
+        let outer = self.outer_column()?;
         let operator = if self.rng.percent(80) { "=" } else { self.rng.pick(&OPERATORS) };
         Some(format!("{column} {operator} {outer}"))
     }
@@ -72,8 +78,9 @@ impl Generator<'_> {
 
     fn comparison(&mut self) -> String {
         let innermost = self.scopes.len() - 1;
-        let [column, other] =
+        let [own, other] =
             [(); 2].map(|()| self.integer_column(innermost).expect("the scope has a column"));
+        let column = self.outer_column().filter(|_| self.rng.percent(20)).unwrap_or(own);
         let (operator, first, second) = (*self.rng.pick(&OPERATORS), self.number(), self.number());
         match self.rng.below(12) {
             0 => format!("({column} {}in ({first}, {second}))", self.rng.pick(&["", "", "not "])),

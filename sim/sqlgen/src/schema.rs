@@ -74,6 +74,9 @@ impl Table {
             12..17 if column.name == "id" && generator.is_stateful => {
                 format!("-{}", generator.rng.between(1, id_max))
             }
+            12..18 if column.name == "id" && generator.rng.percent(60) => {
+                generator.hot_key.to_string()
+            }
             _ if column.name == "id" => (generator.rng.below(id_max) + 1).to_string(),
             // A unique column is loaded with values from 11 on, so these values cause conflicts.
             3..9 if column.ty == "int4" => generator.rng.between(11, 13).to_string(),

@@ -18,7 +18,7 @@ use super::{Ending, Group, Kind, Program, Statement, Step, Transaction, template
 use crate::expression::{Generator, Grammars};
 use crate::grammar::Grammar;
 use crate::rng::SeededRng;
-use crate::schema::{PRELUDE, Table};
+use crate::schema::{PRELUDE, STATEFUL_ID_MAX, Table};
 use crate::tree::Tree;
 use crate::types::Type;
 
@@ -86,8 +86,12 @@ pub(super) struct Builder {
     weights: BTreeMap<Kind, usize>,
     /// Two random bits per template. If both are set, this program draws it five times as often.
     pub favorites: usize,
+    /// The factor by which a favored template is more likely than another.
+    pub favor: usize,
     /// The table that was chosen last. It is preferred, so that consecutive statements interact.
     pub focus: Option<String>,
+    /// The key that the statements of the current transaction prefer.
+    pub hot_key: usize,
     /// Whether no other table may be chosen.
     pub is_focus_fixed: bool,
     /// Whether the statements run under a role, so that policies apply to them.
@@ -120,10 +124,12 @@ impl Builder {
         }
         Builder {
             favorites: rng.below(1 << 30),
+            favor: 5,
             rng,
             model: Model::default(),
             weights,
             focus: None,
+            hot_key: 1,
             is_focus_fixed: false,
             is_under_role: false,
             parameter: None,
@@ -175,6 +181,7 @@ impl Builder {
     }
 
     fn add_transaction(&mut self) {
+        self.hot_key = self.rng.between(1, STATEFUL_ID_MAX * 2 / 3);
         match self.rng.below(100) {
             0..28 if self.allows(Kind::Block) => self.add_block(),
             28..35 if self.allows(Kind::MultiStatement) => self.add_multi_statement(),
@@ -517,6 +524,7 @@ impl Builder {
             let mut generator = Generator::new(rng, &GRAMMARS, tables);
             (generator.is_stateful, generator.calls_routines) = (true, calls_routines);
             (generator.parameter, generator.is_plain) = (self.parameter, is_plain);
+            generator.hot_key = self.hot_key;
             let tree = write(&mut generator);
             let (scans, aliases, text) =
                 (generator.scans, generator.alias_count(), tree.to_string());

@@ -25,6 +25,10 @@ pub const IN_TIER: &str = " in tier cold";
 pub const TENANT: &str = "app_tenant";
 /// The choices for the number of ledger rows that the clients write.
 const ACCOUNTS: [usize; 4] = [3, 4, 6, 6];
+/// The percentage of workloads that consist mostly of a few templates, and the factor by which they
+/// favor those.
+const FOCUSED_PERCENT: usize = 30;
+const FOCUSED_FAVOR: usize = 60;
 /// The number of routines whose body is a generated statement.
 const ROUTINES: usize = 4;
 
@@ -75,9 +79,14 @@ pub fn generate(
         accounts,
         ledger_relations: 0,
         has_versions: false,
+        has_unique_column: false,
         earlier: Vec::new(),
     };
     let setup = builder.setup(clients.iter().any(|client| client.is_tenant));
+    // Some anomalies need two transactions of the same form at the same moment.
+    if builder.base.rng.percent(FOCUSED_PERCENT) {
+        builder.base.favor = FOCUSED_FAVOR;
+    }
     for client in &mut clients {
         client.transactions = (0..length).map(|_| builder.transaction(client)).collect();
     }
@@ -95,6 +104,7 @@ struct WorkloadBuilder<'a> {
     ledger_relations: usize,
     /// Whether the ledger has the storage parameter `row_versions`.
     has_versions: bool,
+    has_unique_column: bool,
     /// The generated statements so far, which clients repeat so that cached plans are used too.
     earlier: Vec<Vec<Statement>>,
 }
@@ -121,9 +131,10 @@ impl WorkloadBuilder<'_> {
         if has_tenant {
             setup.extend(self.base.statements(Kind::Policy).into_iter().flatten());
         }
-        self.has_versions = self.options.is_current
-            && !self.base.model.relations[0].is_partitioned()
-            && self.base.rng.percent(40);
+        if !self.base.model.relations[0].is_partitioned() {
+            self.has_versions = self.options.is_current && self.base.rng.percent(40);
+            self.has_unique_column = self.base.rng.percent(40);
+        }
         setup.extend(self.templated(Kind::Ledger, &[]));
         for fact in self.facts() {
             setup.extend(self.templated(Kind::LedgerFeature, &[fact]));
@@ -144,6 +155,10 @@ impl WorkloadBuilder<'_> {
         setup
     }
 
+    fn is_focused(&self) -> bool {
+        self.base.favor == FOCUSED_FAVOR
+    }
+
     /// Returns the facts that select the templates of the optional parts.
     fn facts(&self) -> Vec<&'static str> {
         let Options { is_current, has_search, .. } = *self.options;
@@ -151,6 +166,7 @@ impl WorkloadBuilder<'_> {
             ("maintenance", !self.options.omitted.contains(&Kind::Maintenance)),
             ("current", is_current),
             ("versions", self.has_versions),
+            ("unique", self.has_unique_column),
             ("search", has_search),
             ("current-search", is_current && has_search),
         ];
@@ -200,6 +216,9 @@ impl WorkloadBuilder<'_> {
         facts.extend(is_keyless.then_some("keyless-ledger"));
         loop {
             let statements = match self.base.rng.below(100) {
+                10.. if self.is_focused() && fits(Kind::ReadAndWrite) => {
+                    self.templated(Kind::ReadAndWrite, &facts)
+                }
                 0..14 => self.templated(Kind::LedgerQuery, &facts),
                 // A policy could hide one side of a transfer.
                 14..34 if !client.is_tenant => self.templated(Kind::Transfer, &facts),
@@ -223,6 +242,7 @@ impl WorkloadBuilder<'_> {
     }
 
     fn transaction(&mut self, client: &Client) -> Transaction {
+        self.base.hot_key = self.base.rng.between(1, self.accounts);
         let is_owner = !client.is_tenant && !client.is_read_committed;
         match self.base.rng.below(100) {
             0..4 => return Transaction::Audit,
@@ -245,7 +265,7 @@ impl WorkloadBuilder<'_> {
             return Transaction::Single(first.remove(0));
         }
         let mut steps: Vec<Step> = first.into_iter().map(Step::Statement).collect();
-        for _ in 0..self.base.rng.between(1, 2) {
+        for _ in 0..if self.is_focused() { 0 } else { self.base.rng.between(1, 2) } {
             let mut more: Vec<_> =
                 self.statements(client, fits).into_iter().map(Step::Statement).collect();
             // At READ COMMITTED, a rollback releases the locks that keep earlier replies current.

@@ -3,7 +3,8 @@
 -- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is its distribution
 -- column, or else `revision`. The placeholders of `templates.rs` describe another table. The fact
 -- `current` means that the cluster has the newest format, and `tenant` that policies apply to the
--- client. `search` and `versions` hold if the ledger has search indexes or row versions.
+-- client. `search`, `versions` and `unique` hold if the ledger has search indexes, row versions or a
+-- unique column.
 
 --: ledger
 alter table $LEDGER add column balance int4 not null default 0,
@@ -70,6 +71,9 @@ create operator #+ (leftarg = int4, rightarg = int4, function = plus)
 
 --: ledger-feature versions
 alter table $LEDGER set (row_versions = true)
+
+--: ledger-feature unique
+alter table $LEDGER add column seat int4 unique [[;;;;deferrable]]
 
 --: ledger-feature search
 alter table $LEDGER add column body text default 'w1 v1', add column data jsonb default '{"n": 1}'
@@ -149,6 +153,9 @@ insert into $LEDGER as x (id) values ($A) on conflict (id) do update set revisio
     [[returning balance, revision, xmax = 0 as is_new;;where false]]
 select balance, revision from $LEDGER where id = $A
 
+--: transfer unique
+update $LEDGER set seat = [[$B;;$B;;null]] where id = $A
+
 --: transfer search
 update $LEDGER set body = 'w$B v$NUMBER', data = '{"n": $B, "k$A": 0}' where id = $A
 
@@ -178,8 +185,9 @@ update $LEDGER set revision = [[(select count(*) from $TABLE as x where $KEY);;
 -- Write skew. A read set records columns, and changes its representation after many lookups.
 --: read-and-write !tenant
 [[;;;;select count(*) from $LEDGER where id = any (array(select generate_series(31, 60 + $NUMBER)))]]
-[[;;select [[id;;balance;;revision]] from $LEDGER where id = $A]]
-select [[balance;;revision]] from $LEDGER where [[id = $A;;id = $A;;id between $A and $A + 1]]
+[[;;select [[id;;balance;;revision]] from $LEDGER where id [[= $A;;between $A and $A + 2]]]]
+select [[balance;;revision]] from $LEDGER
+    where [[id = $A;;id = $A;;id between $A - 1 and $A + 1;;balance = [[1;;-1]] and id <> $B]]
 update $LEDGER set [[revision = revision + 1 where id [[= $B;;in ($B, $C)]];;
     balance = balance + case id when $B then 1 else -1 end where id in ($B, $C)]]
 

@@ -199,6 +199,7 @@ impl Builder {
         let (may_be_keyless, may_be_global) =
             (self.allows(Kind::Keyless), self.allows(Kind::GlobalTable));
         let (choice, fresh) = (self.rng.below(10), self.model.fresh_name(""));
+        let is_composite = self.rng.percent(50);
         let table = self.table_mut(name);
         match choice {
             0 | 1 if may_be_keyless => {
@@ -216,7 +217,9 @@ impl Builder {
                     2 => format!("{part} int4 default 1, primary key ({part}, id), unique (id)"),
                     _ => format!("{part} int4 not null default 1, primary key (id)"),
                 };
-                (keys, format!(" distributed by ({part})"))
+                // Only the first form has both columns in its primary key.
+                let prefix = if choice == 2 && is_composite { "id, " } else { "" };
+                (keys, format!(" distributed by ({prefix}{part})"))
             }
             _ => {
                 table.primary_key = PrimaryKey::Named(format!("pk{fresh}"));

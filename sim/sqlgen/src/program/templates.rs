@@ -122,7 +122,7 @@ impl Builder {
     /// Panics if no template fits, or if `bindings` lacks one of its placeholders.
     pub fn expand(&mut self, kind: Kind, facts: &[&str], bindings: &Bindings) -> Vec<Tree> {
         let is_favorite = |at: usize| (self.favorites >> (2 * at % 30)) % 4 == 3;
-        let weight = |at| if is_favorite(at) { 5 } else { 1 };
+        let weight = |at| if is_favorite(at) { self.favor } else { 1 };
         let templates = fitting(kind, facts).into_iter().enumerate();
         let weighted = templates.flat_map(|(at, template)| vec![template; weight(at)]);
         let template = self.rng.choose(weighted).expect("a template fits");
