@@ -92,9 +92,11 @@ impl World<'_> {
             return;
         }
         let is_explained = self.explains_stop(host, &reason);
+        let views = &self.hosts[usize::from(host)].views;
+        let was_busy = views.iter().any(|view| view.applied < view.last);
         self.kill(host, None);
         if reason == StopReason::Shutdown {
-            self.damage_wal_after_shutdown(host);
+            self.damage_wal_after_shutdown(host, was_busy);
         }
         let machine = &mut self.hosts[usize::from(host)];
         let incarnation = machine.incarnation;

@@ -122,11 +122,14 @@ impl WorkloadBuilder<'_> {
             if self.options.has_tiers && is_plain && self.base.rng.percent(50) {
                 create.push_str(IN_TIER);
             }
-            setup.append(&mut statements);
             if at == 0 {
-                setup.push(self.base.load(Kind::Refill, 0));
+                // The drawn load may be missing or fail, and a unique index could then refuse rows.
+                let index = statements.iter().position(|other| other.kind == Kind::UniqueIndex);
+                let accounts = self.base.load_rows(Kind::Refill, 0, self.accounts);
+                statements.insert(index.unwrap_or(statements.len()), accounts);
                 self.ledger_relations = self.base.model.relations.len();
             }
+            setup.append(&mut statements);
         }
         if has_tenant {
             setup.extend(self.base.statements(Kind::Policy).into_iter().flatten());

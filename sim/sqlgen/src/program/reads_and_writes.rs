@@ -178,6 +178,16 @@ impl Builder {
     /// Generates an `INSERT` of the missing rows with small keys into the table at index `at`. The
     /// rows satisfy the constraints with which tables are created.
     pub fn load(&mut self, kind: Kind, at: usize) -> Statement {
+        let rows = if self.model.relations[at].is_large() {
+            *self.rng.pick(&LARGE_SIZES)
+        } else {
+            self.rng.between(6, LOADED_ROWS_MAX)
+        };
+        self.load_rows(kind, at, rows)
+    }
+
+    /// Generates a [load](Builder::load) of the keys from 1 to `rows`.
+    pub fn load_rows(&mut self, kind: Kind, at: usize, rows: usize) -> Statement {
         let table = self.model.relations[at].clone();
         let value = |column: &Column| {
             let value = Tree::from(self.loaded_value(&table, column));
@@ -185,11 +195,6 @@ impl Builder {
         };
         let values = Tree::Node(Role::Plain, table.columns[1..].iter().map(value).collect());
         let insert = format!("insert into {} ({}) select g", table.name, table.column_list());
-        let rows = if table.is_large() {
-            *self.rng.pick(&LARGE_SIZES)
-        } else {
-            self.rng.between(6, LOADED_ROWS_MAX)
-        };
         let conflict = if kind == Kind::Refill { " on conflict do nothing" } else { "" };
         let from = format!(" from generate_series(1, {rows}) as g{conflict}");
         Statement::from_tree(kind, tree![insert, values, from])

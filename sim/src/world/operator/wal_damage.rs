@@ -19,8 +19,8 @@ const SECTOR: usize = 512;
 
 impl World<'_> {
     /// Damages the WAL of `host`, which has just shut down, in a copy and if a fault asks for it on
-    /// the real disk.
-    pub(in crate::world) fn damage_wal_after_shutdown(&mut self, host: u16) {
+    /// the real disk. `was_busy` tells whether it had entries that were not yet applied.
+    pub(in crate::world) fn damage_wal_after_shutdown(&mut self, host: u16, was_busy: bool) {
         let is_planned = self.operator.wal_victim.take_if(|victim| *victim == host).is_some();
         let machine = &self.hosts[usize::from(host)];
         // A shutdown that could not be recorded counts as a crash.
@@ -37,10 +37,12 @@ impl World<'_> {
             return;
         };
         let mut rng = self.root.fork(&format!("wal-damage/{}", self.now_ns));
-        let last_batches = &offsets[offsets.len().saturating_sub(3)..];
-        let from =
-            rng.choose(last_batches).expect("there is a batch") + rng.below(2) * rng.below(64);
-        self.check_damaged_copy(host, |disk| disk.erase_from(path, from));
+        // A busy replica may have been writing its last batch, which it then never acknowledged.
+        let candidates = offsets.iter().rev().take(3).skip(was_busy.into());
+        if let Some(batch) = rng.choose(&candidates.collect::<Vec<_>>()) {
+            let from = **batch + rng.below(2) * rng.below(64);
+            self.check_damaged_copy(host, |disk| disk.erase_from(path, from));
+        }
         // The last batch alone may have been unacknowledged.
         if is_planned && let [.., from, _] = offsets[..] {
             let machine = &mut self.hosts[usize::from(host)];
