@@ -454,9 +454,11 @@ impl Binder<'_> {
             } else {
                 self.exprs.unify("VALUES", &mut cells)?
             };
+            let first = cells[0].typmod();
+            let typmod = if cells.iter().all(|cell| cell.typmod() == first) { first } else { -1 };
             self.check_converted_rows(cells)?;
             let name = format!("column{}", index + 1);
-            columns.push(ResultColumn { name, ty, typmod: -1, origin: None, domain });
+            columns.push(ResultColumn { name, ty, typmod, origin: None, domain });
         }
         Ok(BoundQuery { plan: values_plan(width, rows), columns })
     }
