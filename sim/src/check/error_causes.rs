@@ -105,7 +105,6 @@ macro_rules! invented {
 /// Errors without any cause. Each has the coverage marks that count how often it is excused all the
 /// same, in runs without and with faults.
 pub const INVENTED: [(&str, [&str; 2]); 9] = invented![
-    "40001 A row of relation \"lists\" was changed by another transaction",
     "40001 data that it read was changed by another transaction",
     "40001 rows that it used have moved to another replica set",
     "40001 the leader changed or the snapshot became too old",
@@ -114,6 +113,7 @@ pub const INVENTED: [(&str, [&str; 2]); 9] = invented![
     "57014 canceling statement due to user request",
     "57P03 could not reach a leader of replica set 1",
     "08007 outcome of the transaction is unknown",
+    "40001 A row of relation \"lists\" was changed by another transaction",
 ];
 
 /// The properties of a run that determine which errors are legitimate.

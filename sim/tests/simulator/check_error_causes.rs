@@ -255,3 +255,10 @@ fn only_an_impatient_migration_explains_conflicts() {
     assert_eq!([10, 11, 12].map(is_explained), [false, true, false]);
     assert!(!accepts(&causes, &[(11, WRITE, Outcome::Info("08007 unknown".to_owned()))]));
 }
+
+#[test]
+fn conflict_hides_its_writer_only_from_a_role() {
+    let causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
+    let is_explained = |error| accepts(&causes, &[done(1, WRITE), failed(1, WRITE, error)]);
+    assert!(is_explained(CONFLICT) && !is_explained(INVENTED[8].0));
+}
