@@ -157,7 +157,7 @@ impl Generator<'_> {
         match self.rng.below(6) {
             0..3 if self.parameter == Some("int4") => "x.id = $1".to_owned(),
             0 => format!("x.id = {}", self.hot_key),
-            0..3 => format!("x.id = {first}"),
+            1..3 => format!("x.id = {first}"),
             3 => format!("x.id in ({first}, {second})"),
             4 => format!("x.id between {first} and {}", first + 3),
             _ => format!("x.id % 5 = {}", first % 5),

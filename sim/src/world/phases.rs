@@ -187,7 +187,8 @@ impl World<'_> {
             }
             Phase::Chaos if chaos_for_ns >= chaos_ns => self.begin_heal(),
             Phase::Heal if all_done && self.is_recovered() => {
-                if !self.start_crowd() {
+                let is_crowded = self.start_crowd();
+                if !is_crowded {
                     self.begin_final_writes();
                 }
             }
