@@ -1,6 +1,8 @@
 //! Reads the files that a replica needs, so that damage is found before a restart or a query meets
 //! it. Every read validates checksums.
 
+use std::collections::BTreeMap;
+
 use basalt_base::{GroupId, LogIndex, SqlResult};
 use basalt_session::Interrupt;
 use basalt_storage::DiskHandle;
@@ -54,20 +56,28 @@ struct FileCheck<'a> {
 
 impl FileCheck<'_> {
     async fn read_cold_files(&mut self) -> SqlResult<()> {
-        let (space, names) = {
+        let (space, kinds) = {
             let state = self.instance.borrow();
-            let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
-            let names: Vec<_> = store.cold_files().map(|file| file.name()).collect();
-            (state.cold.space.clone(), names)
+            let shard = state.replicas.shard.as_ref().ok_or_else(starting)?;
+            // A restart also needs the files that have been replaced since the newest snapshot. If
+            // one of them is damaged, the instance takes another snapshot.
+            let replaced = state.cold.snapshot_files.get(&shard.group.node().snapshot().index);
+            let mut kinds = BTreeMap::new();
+            kinds.extend(
+                replaced.into_iter().flatten().map(|file| (file.name(), FileKind::Snapshot)),
+            );
+            kinds.extend(shard.store.cold_files().map(|file| (file.name(), FileKind::Cold)));
+            (state.cold.space.clone(), kinds)
         };
-        for file in names.into_iter().filter_map(|name| space.file(name)) {
+        for (name, kind) in kinds {
+            let Some(file) = space.file(name) else { continue };
             let mut offset = 0;
             while file.is_present() && offset < file.bytes() {
                 self.interrupt.check()?;
                 let Ok(chunk) = space.read_chunk(&file, offset, self.chunk_bytes as u64).await
                 else {
                     let path = file.name().path().to_string();
-                    self.damaged.push(DamagedFile { kind: FileKind::Cold, path });
+                    self.damaged.push(DamagedFile { kind, path });
                     break;
                 };
                 offset += chunk.len() as u64;

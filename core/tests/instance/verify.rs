@@ -375,3 +375,23 @@ fn a_damaged_file_is_reported_although_it_gets_repaired() {
         assert!(message.contains(&finding), "{message}");
     }
 }
+
+#[test]
+fn a_damaged_file_that_only_the_newest_snapshot_needs_is_found() {
+    let mut world = with_table("using vinyl");
+    let others = super::cold_faults::cold_paths(&world, 1);
+    // The files of this table are too small to justify a snapshot that would free them.
+    let create = "create table small (id int primary key) using vinyl; \
+                  insert into small select generate_series(1, 100)";
+    world.expect(0, A, &[(create, "INSERT 0 100")]);
+    world.run(Duration::from_secs(1));
+    world.expect(0, A, &[("checkpoint", "CHECKPOINT"), ("drop table small", "DROP TABLE")]);
+    let mut paths = super::cold_faults::cold_paths(&world, 1).into_iter();
+    let path = damage_file(&mut world, &paths.find(|path| !others.contains(path)).unwrap(), 20);
+    let message = verify(&mut world).unwrap_err();
+    let finding =
+        format!("File {path} of instance default_1_2 is damaged. The instance replaces it");
+    assert!(message.contains(&finding), "{message}");
+    world.run(Duration::from_secs(1));
+    verify(&mut world).unwrap();
+}
