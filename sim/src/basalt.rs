@@ -373,11 +373,14 @@ fn limits(identity: &NodeConfig) -> Limits {
     };
     let statement_memory = size(Limit::StatementBytes, default.statement_memory);
     let log_before_snapshot = limit(Limit::LogBeforeSnapshotBytes, default.log_before_snapshot);
-    let cold = identity.limits.get(&Limit::FlushBytes).map_or(default.cold, |bytes| {
+    let memory = limit(Limit::MemoryBytes, default.memory);
+    // The change feed is in cold tables, whose write buffers must fit in a small memory too.
+    let for_memory = ColdLimits::for_memory(memory.max(1 << 20));
+    let cold = identity.limits.get(&Limit::FlushBytes).map_or(for_memory, |bytes| {
         cold_limits(*bytes, identity.limits.get(&Limit::ColdSpillBytes).copied())
     });
     Limits {
-        memory: limit(Limit::MemoryBytes, default.memory),
+        memory,
         uncommitted: limit(Limit::UncommittedBytes, default.uncommitted),
         message: size(Limit::MessageBytes, default.message),
         statement_memory,

@@ -94,7 +94,7 @@ features! {
         Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
         Loads "loads" 5 [] "a table that is truncated and loaded again while it is read";
         HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";
-        Ballast "ballast" 10 [Mistakes] "large rows that fill the memory, and are then deleted";
+        Ballast "ballast" 7 [Mistakes] "large rows that fill the memory, and are then deleted";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
     Faults {
@@ -153,7 +153,7 @@ features! {
         LiveCopy "live-copy" 6 [] "a second cluster that follows the first, and also crashes";
         Subscription "subscription" 50 [Feed] "a subscription of another database";
         Upgrade "upgrade" 30 [] "restarts that switch releases, and a finalization";
-        Verify "verify" 15 [] "an operator who runs `basalt verify` during the faults";
+        Verify "verify" 15 [] "an operator who runs `basalt verify`, and finally damages a file";
         Controls "controls" 15 [] "promotions, weights, checkpoints and a limit on copies";
         Passwords "passwords" 12 [] "logins with a password, beside an intruder who guesses it";
     }
@@ -167,6 +167,7 @@ features! {
         ImpatientMoves "impatient-moves" 30 [Moves] "handovers that abort transactions";
         SlowCpu "slow-cpu" 25 [Paced] "processors that are several times slower";
         TightLimit "tight-limit" 20 [Mixed] "a memory or message limit that rejects requests";
+        Shortage "shortage" 5 [Ballast] "a lack of room that lasts until the governor reacts";
         FewConnections "few-connections" 50 [Mixed Replicated] "a low connection limit";
         Interruptions "interruptions" 25 [Mixed] "cancellations or statement timeouts";
     }
@@ -219,8 +220,8 @@ impl Feature {
             // The checks of these families assume that nothing else fails.
             (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
             (CatalogOutage, _) if other.is_workload() => other != Programs,
-            // Other workloads would lack memory, or run for all of the long fault phase.
-            (Ballast, _) if other.is_workload() || other.is_copy() => true,
+            // Other workloads would run for all of the long fault phase.
+            (Shortage, _) if other.is_workload() || other.is_copy() => other != Ballast,
             // Both need the current format, and a home that spreads only for lack of memory.
             (Ballast | CatalogOutage, SpreadHome | Upgrade) => true,
             // Ballast must count toward the memory of one tier, and take few messages and turns.

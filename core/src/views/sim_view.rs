@@ -251,6 +251,15 @@ impl Instance {
         files.filter(|file| file.is_present()).map(|file| file.name().path()).collect()
     }
 
+    /// Returns the paths of the cold files that reads or a restart from the newest snapshot need.
+    pub fn essential_cold_files(&self) -> BTreeSet<std::sync::Arc<str>> {
+        let state = self.state.borrow();
+        let Some(shard) = &state.replicas.shard else { return BTreeSet::new() };
+        let of_snapshot = state.cold.snapshot_files.get(&shard.group.node().snapshot().index);
+        let files = shard.store.cold_files().chain(of_snapshot.into_iter().flatten());
+        files.filter(|file| file.is_present()).map(|file| file.name().path()).collect()
+    }
+
     /// Returns the boot ID that a request must carry for this process to execute it.
     pub fn boot_id(&self) -> crate::message::BootId {
         self.state.borrow().rpc.request_dedup.boot

@@ -16,7 +16,7 @@
 //! | a failure of the object store of backups | the 58030 that reports it |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener, and the loss of a transaction ID |
-//! | a handover on a participant, with a fault or a handover timeout of 0 | 40001 and 40P01 |
+//! | a handover on a participant, with a fault, a full memory or a timeout of 0 | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the named row or table | 40001, if the operation can conflict |
@@ -632,6 +632,9 @@ impl ErrorCauses {
             None
         } else if self.has_impatient_moves {
             Some(Waiver::Migration)
+        } else if self.disturbances.least(Gauge::FreeMemory, participants, during) == Some(0) {
+            // A source that is short of memory waits only briefly.
+            Some(Waiver::ResourceLimit)
         } else {
             self.is_disturbed(request, "40001", participants).then_some(Waiver::Fault)
         }

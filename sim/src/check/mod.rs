@@ -136,9 +136,9 @@ impl Monitor {
         Monitor { waivers, ..Monitor::default() }
     }
 
-    /// Declares that no fault is active or scheduled, so that any later leader change is a failure.
-    pub fn expect_no_faults(&mut self) {
-        self.turns.expect_no_faults();
+    /// Declares whether any fault is active or scheduled. If none is, a leader change is a failure.
+    pub fn expect_faults(&mut self, has_faults: bool) {
+        self.turns.expect_faults(has_faults);
     }
 
     /// Checks that the work done by `host` in one turn is within the time limit.

@@ -18,9 +18,9 @@ pub struct TurnCheck {
 }
 
 impl TurnCheck {
-    /// Treats every later leader change as a failure.
-    pub fn expect_no_faults(&mut self) {
-        self.leader_terms = Some(BTreeMap::new());
+    /// Treats every later leader change as a failure, unless `has_faults` is set.
+    pub fn expect_faults(&mut self, has_faults: bool) {
+        self.leader_terms = (!has_faults).then(BTreeMap::new);
     }
 
     /// Checks that a turn cost at most `TURN_NS_MAX`. The error names the dominant kind of work.

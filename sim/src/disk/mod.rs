@@ -398,6 +398,14 @@ impl Disk {
         Some(format!("{path} at {offset}, bit {bit}"))
     }
 
+    /// Durably flips one bit of the byte at `offset` in the file at `path`, if that exists.
+    pub fn flip_bit(&mut self, path: &str, offset: u64, bit: u8) {
+        if let Some(inode) = self.cached.files.get(path).and_then(|id| self.inodes.get_mut(id)) {
+            inode.durable.flip_bit(offset, bit);
+            inode.cached.flip_bit(offset, bit);
+        }
+    }
+
     /// Summarizes the changes that a power failure could lose at this moment.
     pub fn unsynced(&self) -> Unsynced {
         let is_rename =

@@ -80,8 +80,8 @@ pub fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
         }
     }
     let of = |dimension| move |feature: Feature| feature.dimension() == dimension;
-    // Draw these two first. They exclude most other features, so a later draw would rarely fit.
-    selection.draw(|feature| matches!(feature, Ballast | CatalogOutage), false, 1, rng);
+    // Draw these first. They exclude most other features, so a later draw would rarely fit.
+    selection.draw(|feature| matches!(feature, Ballast | Shortage | CatalogOutage), false, 1, rng);
     selection.draw(of(Dimension::Mode), false, usize::MAX, rng);
     selection.draw(Feature::is_workload, true, WORKLOADS_MAX, rng);
     selection.draw(of(Dimension::Faults), true, FAULT_FAMILIES_MAX, rng);

@@ -75,19 +75,21 @@ fn weight(kind: FaultKind, plan: &Plan) -> usize {
                 can_spare_replica && is_alone && plan.is_one_plain_set() && !plan.has(Controls),
             )
         }
-        DiskFull | DiskStall => 6 * usize::from(plan.has(Ballast) && can_spare_replica),
+        DiskFull | DiskStall => 6 * usize::from(plan.has(Shortage) && can_spare_replica),
         NetOneWay => usize::from(plan.topology.nodes.len() > 1),
         _ => usize::from(kind.area() == FaultArea::Operator),
     }
 }
 
-/// Sets the limits for the ballast, if `plan` has any, and extends the fault phase. A long shortage
-/// of memory or disk space is extended to the end of that phase.
+/// Sets the limits for the ballast, if `plan` has any. A shortage also extends the fault phase, and
+/// a long lack of memory or disk space on one instance then lasts until its end.
 pub(super) fn fit_to_ballast(plan: &mut Plan, rng: &mut Rng) {
-    if !plan.has(Ballast) {
+    if plan.has(Ballast) {
+        plan.limits.extend(ballast::limits(rng));
+    }
+    if !plan.has(Shortage) {
         return;
     }
-    plan.limits.extend(ballast::limits(rng));
     let mut extra_ms = BALLAST_MS;
     for fault in &mut plan.faults {
         if matches!(fault.kind, ProcessLowMemory | DiskFull) && fault.for_ms >= Some(BALLAST_MS / 2)

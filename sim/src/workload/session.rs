@@ -87,6 +87,8 @@ pub struct Session {
     /// How long the client waits for a reply between the setup and the recovery.
     pub reply_timeout_ns: u64,
     uses_extended_protocol: bool,
+    /// Whether ballast can fill the memory, so that 53200 is a transient error.
+    has_ballast: bool,
     /// The prepared statements, or `None` if the client sends constants in the text.
     pub prepared: Option<wire::StatementCache>,
     /// The settings of the startup packet.
@@ -123,6 +125,7 @@ impl Session {
                 (false, false) => 5 * SECOND_NS,
             },
             uses_extended_protocol: rng.below(2) == 0,
+            has_ballast: plan.has(Feature::Ballast),
             prepared: None,
             rng,
             settings: if plan.has(Feature::FollowerReads) {
@@ -563,7 +566,10 @@ impl Session {
         if is_ambiguous {
             self.close();
         }
-        if is_ambiguous || TRANSIENT_SQLSTATES.contains(&state) {
+        if is_ambiguous
+            || TRANSIENT_SQLSTATES.contains(&state)
+            || state == "53200" && self.has_ballast
+        {
             return Ok(Err(Interruption {
                 reason: format!("{state} {}", error.message),
                 is_ambiguous,

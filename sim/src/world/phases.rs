@@ -1,7 +1,7 @@
 //! The phases of a run.
 //!
 //! ```text
-//!   Setup ──► Chaos ──► Heal ──► FinalWrites ──► Audit ──► Quiesce ──► Over
+//!   Setup ──► Chaos ──► Heal ──► FinalWrites ──► Audit ──► Quiesce ──► Inspection ──► Over
 //! ```
 //!
 //! `Setup` forms the cluster and creates the tables, `Chaos` injects faults for a fixed time, and
@@ -12,7 +12,8 @@
 //! the subset chosen for partial healing. After healing, every core instance must be running,
 //! healthy and a voter ([`Recovery`]). In `FinalWrites`, a client on each core instance writes to
 //! every kind of table, and one changes the schema. `Audit` reads all data. By the end of
-//! `Quiesce`, all members of a group must have applied the same index.
+//! `Quiesce`, all members of a group must have applied the same index. Some runs end with an
+//! `Inspection`, in which the operator damages a file and waits for the report.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +45,7 @@ pub(super) enum Phase {
     FinalWrites,
     Audit,
     Quiesce { since_ns: u64 },
+    Inspection { since_ns: u64 },
     Over,
 }
 
@@ -370,9 +372,7 @@ impl World<'_> {
         self.phase = Phase::Chaos;
         self.chaos_start_ns = self.now_ns;
         self.log("the cluster is set up".to_owned());
-        if self.plan.faults.is_empty() {
-            self.monitor.expect_no_faults();
-        }
+        self.monitor.expect_faults(!self.plan.faults.is_empty());
         if !self.plan.has(Feature::LoneFounder) {
             // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
@@ -590,6 +590,9 @@ impl World<'_> {
                 self.take_failure();
                 (0..self.hosts.len() as u16).for_each(|host| self.check_store_and_recovery(host));
                 self.check_global_copies();
+                if self.begin_inspection() {
+                    self.phase = Phase::Inspection { since_ns: self.now_ns };
+                }
             }
             _ => self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::PhaseCheck),
         }

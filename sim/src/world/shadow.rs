@@ -47,7 +47,7 @@ impl World<'_> {
         self.samples += 1;
         let is_dense = self.is_dense && self.phase == Phase::Chaos;
         let every = if is_dense { DENSE_SAMPLES_PER_SHADOW } else { SAMPLES_PER_SHADOW };
-        if self.samples.is_multiple_of(every) {
+        if self.samples.is_multiple_of(every) && !matches!(self.phase, Phase::Inspection { .. }) {
             let host = (self.samples / every) % self.hosts.len() as u64;
             self.check_store_and_recovery(host as u16);
         }

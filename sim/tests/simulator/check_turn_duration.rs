@@ -23,7 +23,7 @@ fn leader_may_change_only_under_faults() {
     let leads = |term| GroupView { term: Term(term), is_leader: true, ..follower_view() };
     let mut check = TurnCheck::default();
     assert_eq!([1, 2].map(|term| check.observe(0, &[leads(term)])), [Ok(()), Ok(())]);
-    check.expect_no_faults();
+    check.expect_faults(false);
     assert_eq!([2, 2].map(|term| check.observe(0, &[leads(term)])), [Ok(()), Ok(())]);
     assert!(check.observe(1, &[leads(3)]).is_err());
 }

@@ -3,6 +3,8 @@
 //!
 //! Small rows never reach the thresholds at which homes spread, leaders are replaced, drains are
 //! refused or followers wait for their disks. The [probe](super::probe) judges those reactions.
+//! Beside other workloads, the client keeps the memory at its limit: it deletes a few rows whenever
+//! it is refused, so that their statements are accepted and refused in turn.
 
 use basalt_core::runtime::Rng;
 
@@ -46,9 +48,14 @@ pub(super) fn client(plan: &Plan, rng: Rng) -> Client {
     let has_stall = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskStall);
     let updates =
         limit_rows * if has_stall { (REWRITTEN_LIMITS + 1) * sets } else { REWRITTEN_LIMITS };
+    let is_shortage = plan.has(Feature::Shortage);
     Client::new(plan, Feature::Ballast, rng, async move |mut session| {
-        let wanted = limit_rows * sets * session.rng.range(40, 95) / 100;
-        let loaded = load(&mut session, wanted, updates).await?;
+        let loaded = if is_shortage {
+            let wanted = limit_rows * sets * session.rng.range(40, 95) / 100;
+            load(&mut session, wanted, updates).await?
+        } else {
+            keep_full(&mut session).await?
+        };
         let kept = loaded.min(limit_rows * session.rng.range(20, 40) / 100);
         shrink(&mut session, loaded, kept).await
     })
@@ -63,16 +70,13 @@ async fn load(session: &mut Session, wanted: u64, mut updates: u64) -> Result<u6
     while !session.is_after_faults() {
         session.connect().await?;
         let is_update = updates > 0 && loaded > 0 && session.rng.below(2) == 0;
-        let value = format!("repeat('{}', {VALUE_BYTES})", session.rng.below(10));
         let first = if is_update { session.rng.below(loaded) } else { loaded };
         let last = first + batch - 1;
         let text = if is_update {
+            let value = format!("repeat('{}', {VALUE_BYTES})", session.rng.below(10));
             format!("update ballast set v = {value} where id between {first} and {last}")
         } else if loaded < wanted {
-            format!(
-                "insert into ballast select id, {value} from generate_series({first}, {last}) id \
-                 on conflict do nothing"
-            )
+            insert(first, last)
         } else {
             session.sleep(if updates > 0 { 1 } else { SECOND_NS }).await?;
             continue;
@@ -93,19 +97,45 @@ async fn load(session: &mut Session, wanted: u64, mut updates: u64) -> Result<u6
     Ok(loaded)
 }
 
-/// Runs the write `text` once, and returns whether it has committed. A refusal for lack of memory
-/// needs a cause, like a transient error.
-async fn is_accepted(session: &mut Session, text: &str) -> Result<bool, Problem> {
-    let sent_ns = session.now_ns();
-    let Ok(reply) = session.send(&session.request(text)).await? else { return Ok(false) };
-    match &reply.error {
-        None => Ok(true),
-        Some(error) if error.sqlstate == "53200" => {
-            let error = Some(format!("53200 {}", error.message));
-            session.record_request(session.request_record(text, sent_ns, error));
-            Ok(false)
+/// Inserts rows until the faults end, and deletes some after each series of refusals. Returns the
+/// number of rows that are known to exist, whose IDs start at 0.
+async fn keep_full(session: &mut Session) -> Result<u64, Problem> {
+    let (mut loaded, mut batch) = (0, BATCH_ROWS_MAX);
+    while !session.is_after_faults() {
+        session.connect().await?;
+        if batch == 0 {
+            let pause_ns = session.rng.below(SECOND_NS / 2);
+            session.sleep(pause_ns).await?;
+            loaded -= session.rng.below(loaded / 8 + 1);
+            // A delete with an unknown outcome could otherwise remove rows that are added later.
+            let delete = format!("delete from ballast where id >= {loaded}");
+            if !is_accepted(session, &delete).await? && !session.is_connected() {
+                break;
+            }
+            batch = BATCH_ROWS_MAX;
+        } else if is_accepted(session, &insert(loaded, loaded + batch - 1)).await? {
+            loaded += batch;
+        } else {
+            batch /= 2;
         }
-        Some(_) => Err(Problem::Wrong(format!("{text} returned {reply}"))),
+    }
+    Ok(loaded)
+}
+
+fn insert(first: u64, last: u64) -> String {
+    format!(
+        "insert into ballast select id, repeat('x', {VALUE_BYTES}) \
+         from generate_series({first}, {last}) id on conflict do nothing"
+    )
+}
+
+/// Runs the write `text` once, and returns whether it has committed.
+async fn is_accepted(session: &mut Session, text: &str) -> Result<bool, Problem> {
+    match session.send(&session.request(text)).await? {
+        Ok(reply) if reply.error.is_some() => {
+            Err(Problem::Wrong(format!("{text} returned {reply}")))
+        }
+        reply => Ok(reply.is_ok()),
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `controls`, `statements` | moves leaders and buckets, verifies files | harm no transaction |
 //! | `ballast`, `capacity` | fills the memory with large rows | replace leaders, spread homes |
 //! | `crowd` | lets ordinary sessions take all connections | admit a superuser |
+//! | `inspection` | damages a file of an idle cluster | report that file, and no other damage |
 //! | `probe` | reads readiness, alerts and views | report trouble, and only then |
 //!
 //! A mistake is a fault of [`FaultArea::Operator`](crate::faults::FaultArea::Operator), which the
@@ -22,6 +23,7 @@ mod commands;
 mod controls;
 mod crowd;
 mod duplicate;
+mod inspection;
 mod probe;
 mod refusals;
 mod stamps;
@@ -36,6 +38,7 @@ use basalt_core::runtime::{Event, PeerAddr, Rng, sometimes};
 
 use super::World;
 use super::host::InboxItem;
+use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::clock::DAY_US;
@@ -55,6 +58,7 @@ pub(super) struct Operator {
     /// Whether the expulsions have been refused or have stalled for lack of memory.
     has_given_up: bool,
     has_crowd: bool,
+    inspection: inspection::Inspection,
     probe: probe::Probe,
     refusals: refusals::Refusals,
 }
@@ -70,6 +74,9 @@ pub(super) fn clients(plan: &Plan, root: &Rng) -> impl Iterator<Item = Client> {
 impl World<'_> {
     /// Gives the commands and makes the checks that are due at each sample.
     pub(super) fn operate(&mut self) {
+        if let Phase::Inspection { since_ns } = self.phase {
+            return self.watch_inspection(since_ns);
+        }
         self.check_stamps();
         self.check_lost_wal_ends();
         self.retry_expulsions();
@@ -158,8 +165,10 @@ impl World<'_> {
     /// files that a fault has corrupted.
     pub(super) fn operator_receives(&mut self, msg: &Msg) {
         let Body::CommandReply { request, outcome } = msg.body() else { return };
-        if *request == refusals::REQUEST {
-            return self.check_refusal(outcome);
+        match *request {
+            refusals::REQUEST => return self.check_refusal(outcome),
+            inspection::REQUEST => return self.check_inspection(outcome),
+            _ => {}
         }
         let Err(error) = outcome else { return };
         let says = |text: &str| error.message.contains(text);

@@ -4,6 +4,8 @@
 //! or have every entry. This also covers an only replica. A fault damages the real disk of a
 //! replica, which must then never take part in Raft again under the same ID.
 
+use std::sync::Arc;
+
 use basalt_core::SHUTDOWN_FILE;
 use basalt_core::runtime::{Now, sometimes};
 use basalt_core::storage::wal::WAL_DIR;
@@ -15,7 +17,7 @@ use crate::world::World;
 use crate::world::shadow::ShadowOutcome;
 
 /// The alignment of the WAL's batches, in bytes.
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 
 impl World<'_> {
     /// Damages the WAL of `host`, which has just shut down, in a copy and if a fault asks for it on
@@ -29,13 +31,7 @@ impl World<'_> {
         if self.has_failing_disk(host) || !is_recorded || machine.disk.unsynced().is_nonempty() {
             return;
         }
-        let segments: Vec<_> = machine.disk.files_in(WAL_DIR).cloned().collect();
-        let mut batches = segments.iter().rev().map(|path| {
-            (path, batch_offsets(path, &machine.disk.contents(path).unwrap_or_default()))
-        });
-        let Some((path, offsets)) = batches.find(|(_, offsets)| !offsets.is_empty()) else {
-            return;
-        };
+        let Some((ref path, offsets)) = last_batches(&machine.disk) else { return };
         let mut rng = self.root.fork(&format!("wal-damage/{}", self.now_ns));
         // A busy replica may have been writing its last batch, which it then never acknowledged.
         let candidates = offsets.iter().rev().take(3).skip(was_busy.into());
@@ -90,6 +86,15 @@ impl World<'_> {
             self.fail(Check::Identity, format!("{name} has resumed without the end of its WAL"));
         }
     }
+}
+
+/// Returns the last WAL segment on `disk` that has batches, and their offsets.
+pub(super) fn last_batches(disk: &Disk) -> Option<(Arc<str>, Vec<u64>)> {
+    let segments: Vec<_> = disk.files_in(WAL_DIR).collect();
+    segments.into_iter().rev().find_map(|path| {
+        let offsets = batch_offsets(path, &disk.contents(path)?);
+        (!offsets.is_empty()).then(|| (path.clone(), offsets))
+    })
 }
 
 /// Returns the offsets of the batches in `contents`, the WAL segment at `path`. A recycled file
