@@ -29,9 +29,16 @@ download() { # file name
   fi || fail "could not download ${url%/}/$1"
 }
 
+shell_word() { # text, which is printed in quotes only if it needs them
+  case $1 in
+    *[!A-Za-z0-9/._-]*) printf "'%s'" "$(printf %s "$1" | sed "s/'/'\\\\''/g")" ;;
+    *) printf %s "$1" ;;
+  esac
+}
+
 # A script that is piped to a shell can be cut short, so nothing happens before its last line.
 main() {
-  prefix=${HOME:-}/.local
+  prefix=${HOME:+$HOME/.local}
   while [ $# -gt 0 ]; do
     case "$1:${2:+given}" in
       --url:given) url=$2 ;;
@@ -46,6 +53,7 @@ main() {
     usage >&2
     exit 2
   fi
+  [ -n "$prefix" ] || fail "HOME is not set; use --prefix"
   [ "$(uname -s)" = Linux ] || fail "Basalt runs only on Linux"
 
   # The server is tried and then renamed into place, which /tmp may allow for neither.
@@ -68,15 +76,21 @@ main() {
     fail "the server does not run on this system; nothing was installed"
 
   mv "$files/bin/basalt" "$stage/basalt"
-  cp -R "$files/." "$prefix/"
+  # Any directory of the prefix may be a symbolic link, which a recursive copy would refuse.
+  (cd "$files" && find . -type f) | while read -r file; do
+    mkdir -p "$prefix/${file%/*}"
+    cp -f "$files/$file" "$prefix/$file"
+  done
+  mkdir -p "$prefix/bin"
   # Unlike a copy, a rename also replaces a server that is running.
   mv -f "$stage/basalt" "$prefix/bin/basalt"
 
   echo "Installed Basalt $version in $prefix. To try it, run:"
-  case ":$PATH:" in
-    *":$prefix/bin:"*) echo "  basalt demo" ;;
-    *) echo "  $prefix/bin/basalt demo" ;;
-  esac
+  if [ "$(command -v basalt)" = "$prefix/bin/basalt" ]; then
+    echo "  basalt demo"
+  else
+    printf '  %s demo\n' "$(shell_word "$prefix/bin/basalt")"
+  fi
 }
 
 main "$@"

@@ -4,6 +4,7 @@ import functools
 import http.server
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import threading
@@ -13,6 +14,7 @@ import pytest
 from tests.harness.paths import ROOT, server_binary
 
 DEPLOY = ROOT / "server/deploy"
+HOME = "ann's home"
 
 
 def run(*command, **options):
@@ -64,10 +66,10 @@ def install(archive, tmp_path):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever).start()
 
-        def install(version=archive.name.split("-")[1]):
+        def install(version=archive.name.split("-")[1], **variables):
             url = f"http://127.0.0.1:{server.server_port}"
             command = ["sh", DEPLOY / "install.sh", "--url", url, "--version", version]
-            environment = {"HOME": str(tmp_path / "my home"), "PATH": "/usr/bin:/bin"}
+            environment = {"HOME": str(tmp_path / HOME), "PATH": "/usr/bin:/bin", **variables}
             return subprocess.run(command, capture_output=True, text=True, env=environment)
 
         yield install
@@ -80,13 +82,40 @@ def files_in(directory):
 
 @pytest.mark.needs("curl")
 def test_installer_provides_a_server_that_runs_the_demo(install, prefix, tmp_path):
-    installed = tmp_path / "my home/.local"
+    installed = tmp_path / HOME / ".local"
     for _ in range(2):
         done = install()
-        assert done.returncode == 0 and f"{installed}/bin/basalt demo" in done.stdout, done.stderr
+        assert done.returncode == 0, done.stderr
     assert files_in(installed) == files_in(prefix)
     query = re.search(r"```sql\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
-    assert "Toronto" in run(installed / "bin/basalt", "demo", input=query)
+    assert "Toronto" in run("sh", "-c", done.stdout.splitlines()[-1], input=query)
+
+
+@pytest.mark.needs("curl")
+def test_installer_follows_linked_directories(install, prefix, tmp_path):
+    installed, elsewhere = tmp_path / HOME / ".local", tmp_path / "elsewhere"
+    installed.mkdir(parents=True)
+    for directory in prefix.iterdir():
+        (elsewhere / directory.name).mkdir(parents=True)
+        (installed / directory.name).symlink_to(elsewhere / directory.name)
+    done = install()
+    assert done.returncode == 0, done.stderr
+    assert files_in(elsewhere) == files_in(prefix)
+
+
+@pytest.mark.needs("curl")
+def test_installer_names_the_server_that_it_has_installed(install, prefix, tmp_path):
+    def command(path):
+        return shlex.split(install(PATH=f"{path}:/usr/bin:/bin").stdout.splitlines()[-1])
+
+    own = tmp_path / HOME / ".local/bin"
+    assert command(f"{own}:{prefix}/bin") == ["basalt", "demo"]
+    assert command(f"{prefix}/bin:{own}") == [f"{own}/basalt", "demo"]
+
+
+def test_installer_needs_a_home_or_a_prefix(install):
+    done = install("0.0.1", HOME="")
+    assert done.returncode == 1 and "use --prefix" in done.stderr
 
 
 @pytest.mark.needs("curl")
@@ -100,7 +129,7 @@ def test_installer_installs_nothing_after_a_bad_download(install, archive, tmp_p
     done = install("0.0.1") if fault == "unknown version" else install()
     cause = "could not download" if fault == "unknown version" else "does not match its checksum"
     assert done.returncode == 1 and cause in done.stderr
-    assert files_in(tmp_path / "my home/.local") == set()
+    assert files_in(tmp_path / HOME / ".local") == set()
 
 
 def test_bash_completes_commands_and_flags(prefix):
