@@ -278,7 +278,7 @@ fn holds_instance(directory: &Path) -> bool {
 
 /// Returns the address at which clients reach `listen`, replacing a wildcard host with the
 /// advertised host.
-fn client_address(listen: &HostPort, advertised: &HostPort) -> HostPort {
+pub fn client_address(listen: &HostPort, advertised: &HostPort) -> HostPort {
     match listen.is_wildcard() {
         true => HostPort { host: advertised.host.clone(), port: listen.port },
         false => listen.clone(),

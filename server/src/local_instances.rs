@@ -1,9 +1,9 @@
 //! The directory through which a user's processes find the secrets of that user's local instances.
 //!
-//! A server whose peer port is on a loopback address links that port to its secret file:
+//! A server whose peer port is on a loopback address links that address to its secret file:
 //!
 //! ```text
-//!   ~/.local/state/basalt/instances/3301  ─►  /home/ann/tmp/i1/cluster.secret
+//!   ~/.local/state/basalt/instances/127.0.0.1:3301  ─►  /home/ann/tmp/i1/cluster.secret
 //! ```
 //! Another server or a command that is given a loopback `--peer` and no secret follows the link.
 //! This grants nothing: the user could already read that file, and peers authenticate as always. A
@@ -12,6 +12,7 @@
 
 use std::fs::{self, DirBuilder, Metadata};
 use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -26,14 +27,18 @@ pub struct Registration {
 impl Registration {
     /// Links those of the bound peer `addresses` that are on a loopback address to `secret_file`. A
     /// failure is only logged, because the flag `--cluster-secret-file` still works.
-    pub fn create(addresses: &[HostPort], secret_file: &Path) -> Registration {
+    pub fn create(addresses: &[SocketAddr], secret_file: &Path) -> Registration {
         let mut registration = Registration::default();
-        let Some(directory) = directory() else { return registration };
-        for address in addresses.iter().filter(|address| address.is_loopback()) {
-            match link(&directory, address.port, secret_file) {
+        let directory = directory();
+        for address in addresses.iter().filter(|address| address.ip().is_loopback()) {
+            let directory = directory.as_deref();
+            let linked = directory
+                .ok_or_else(|| io::Error::other("HOME is not set to an absolute path"))
+                .and_then(|directory| link(directory, *address, secret_file));
+            match linked {
                 Ok(link) => registration.links.push(link),
                 Err(error) => tracing::info!(
-                    directory = %directory.display(),
+                    directory = directory.and_then(Path::to_str),
                     %error,
                     "cannot register this instance: local commands need --cluster-secret-file"
                 ),
@@ -54,7 +59,36 @@ impl Drop for Registration {
 /// Returns the secret file of this user's instance at `peer`, or `None` if there is no such
 /// instance.
 pub fn secret_file(peer: &HostPort) -> Option<PathBuf> {
-    peer.is_loopback().then(|| follow(&directory()?, peer.port))?
+    let directory = directory()?;
+    loopback_addresses(peer).into_iter().find_map(|address| follow(&directory, address))
+}
+
+/// Returns whether an instance at `peer` could have a link.
+pub fn is_local(peer: &HostPort) -> bool {
+    !loopback_addresses(peer).is_empty()
+}
+
+/// Returns the text of an error for `peers` of which none has a link. It names an address that has
+/// one, if there is any. Returns `None` if no peer is local.
+pub fn describe_absence(peers: &[HostPort]) -> Option<String> {
+    let peer = peers.iter().find(|peer| is_local(peer))?;
+    let other = directory().and_then(|directory| {
+        let names = fs::read_dir(&directory).ok()?.flatten().map(|entry| entry.file_name());
+        let addresses = names.filter_map(|name| name.to_str()?.parse::<SocketAddr>().ok());
+        addresses.filter(|address| follow(&directory, *address).is_some()).min()
+    });
+    let alternative = other.map(|other| format!(", but one at {other}")).unwrap_or_default();
+    Some(format!("no instance of this user was found at {peer}{alternative}"))
+}
+
+/// Returns the loopback addresses that `peer` stands for, without asking a name server.
+fn loopback_addresses(peer: &HostPort) -> Vec<SocketAddr> {
+    if peer.host.eq_ignore_ascii_case("localhost") {
+        let port = peer.port;
+        return vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+    }
+    let address = peer.to_string().parse::<SocketAddr>().ok();
+    Vec::from_iter(address.filter(|address| address.ip().is_loopback()))
 }
 
 fn directory() -> Option<PathBuf> {
@@ -64,7 +98,7 @@ fn directory() -> Option<PathBuf> {
     Some(state?.join("basalt/instances"))
 }
 
-fn link(directory: &Path, port: u16, secret_file: &Path) -> io::Result<PathBuf> {
+fn link(directory: &Path, address: SocketAddr, secret_file: &Path) -> io::Result<PathBuf> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     if !is_private(&directory.metadata()?) {
         return Err(io::Error::other("other users have access to the directory"));
@@ -73,14 +107,14 @@ fn link(directory: &Path, port: u16, secret_file: &Path) -> io::Result<PathBuf> 
     for entry in fs::read_dir(directory)?.flatten().filter(|entry| !entry.path().exists()) {
         let _ = fs::remove_file(entry.path());
     }
-    let link = directory.join(port.to_string());
+    let link = directory.join(address.to_string());
     let _ = fs::remove_file(&link);
     symlink(secret_file.canonicalize()?, &link)?;
     Ok(link)
 }
 
-fn follow(directory: &Path, port: u16) -> Option<PathBuf> {
-    let file = directory.join(port.to_string()).canonicalize().ok()?;
+fn follow(directory: &Path, address: SocketAddr) -> Option<PathBuf> {
+    let file = directory.join(address.to_string()).canonicalize().ok()?;
     let is_trusted = |path: &Path| path.metadata().is_ok_and(|metadata| is_private(&metadata));
     (is_trusted(directory) && is_trusted(&file)).then_some(file)
 }
@@ -101,12 +135,13 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let (directory, secret) =
             (home.path().join("a/b"), tempfile::NamedTempFile::new().unwrap());
-        link(&directory, 3301, secret.path()).unwrap();
+        let [own, other] = ["127.0.0.1:3301", "[::1]:3301"].map(|text| text.parse().unwrap());
+        link(&directory, own, secret.path()).unwrap();
         let expected = secret.path().canonicalize().ok();
-        assert_eq!([follow(&directory, 3301), follow(&directory, 3302)], [expected, None]);
+        assert_eq!([follow(&directory, own), follow(&directory, other)], [expected, None]);
         for (path, shared, private) in [(secret.path(), 0o640, 0o600), (&directory, 0o777, 0o700)] {
             fs::set_permissions(path, fs::Permissions::from_mode(shared)).unwrap();
-            assert_eq!(follow(&directory, 3301), None);
+            assert_eq!(follow(&directory, own), None);
             fs::set_permissions(path, fs::Permissions::from_mode(private)).unwrap();
         }
     }

@@ -60,7 +60,7 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
     }
     let is_first_start = bootstraps && !all.iter().any(InstanceOptions::has_joined);
     let process = Process::start(all, certificates.as_ref(), audit.as_ref())?;
-    let addresses = process.bound.iter().filter_map(|bound| HostPort::parse(&bound.listen).ok());
+    let addresses = process.bound.iter().filter_map(|bound| bound.listen.parse().ok());
     let _registration = Registration::create(&addresses.collect::<Vec<_>>(), &secret_file);
     if is_first_start && let Some(first) = process.bound.first() {
         log_first_steps(first, options.tls.is_some());
@@ -102,11 +102,25 @@ fn log_first_steps(addresses: &BoundAddresses, has_tls: bool) {
         return;
     };
     let scheme = if has_tls { "https" } else { "http" };
+    let for_clients = |listen| -> Result<HostPort> {
+        let advertised = HostPort::parse(&addresses.advertise.0)?;
+        Ok(instance_options::client_address(&HostPort::parse(listen)?, &advertised))
+    };
+    let (Ok(pg), Ok(http)) = (for_clients(pg), for_clients(http)) else { return };
+    let admin = shell_word(admin);
     tracing::info!(
         "to set a password, run: basalt admin {admin} -c \"ALTER USER admin PASSWORD '...'\""
     );
     tracing::info!("to connect, run: psql postgres://admin@{pg}/basalt");
     tracing::info!("the cluster page is at {scheme}://{http}/");
+}
+
+/// Returns `text` as one word of a shell command, in quotes only if it needs them.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {

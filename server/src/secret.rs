@@ -18,7 +18,7 @@ use tempfile::NamedTempFile;
 
 use crate::arguments::ClusterArguments;
 use crate::settings::{HostPort, ServerOptions, peers};
-use crate::{local_instances, tls};
+use crate::{instance_options, local_instances, tls};
 
 /// The name of the secret file within a data directory.
 pub const FILE: &str = "cluster.secret";
@@ -41,7 +41,8 @@ pub struct SecretFile {
 impl SecretFile {
     /// Selects the file given by `--cluster-secret-file`, falling back to the copy in the data
     /// directory. If the file does not exist, generates a new secret if `bootstraps` is set, and
-    /// otherwise copies that of a local peer.
+    /// otherwise copies that of a local peer. Until the server has joined a cluster, the secret of
+    /// a local peer also replaces a copy that the peer refuses.
     ///
     /// # Errors
     /// Fails if a joining server has no secret, or if the file cannot be created.
@@ -56,10 +57,9 @@ impl SecretFile {
             }
             None => local_copy.clone(),
         };
-        if !path.exists()
-            && !bootstraps
+        if !bootstraps
             && options.cluster_secret_file.is_none()
-            && let Some(of_peer) = wait_for_local_peer(options)?
+            && let Some(of_peer) = secret_to_copy(options, &local_copy)?
         {
             tracing::info!(file = %of_peer.display(), "copying the cluster secret of a local peer");
             SecretFile { path: of_peer, local_copy: local_copy.clone() }.read()?;
@@ -68,7 +68,11 @@ impl SecretFile {
             if !bootstraps {
                 let missing = match &options.cluster_secret_file {
                     Some(given) => format!("file {} does not exist", given.display()),
-                    None => "the cluster secret is required to join a cluster".to_owned(),
+                    None => {
+                        local_instances::describe_absence(&options.peers).unwrap_or_else(|| {
+                            "the cluster secret is required to join a cluster".to_owned()
+                        })
+                    }
                 };
                 bail!("{missing}; --cluster-secret-file must point to a copy of {SECRET_HINT}");
             }
@@ -108,19 +112,31 @@ impl SecretFile {
 }
 
 /// Returns the secret file of the first of the server's peers that this user runs on a loopback
-/// address, or `None` if none appears in time. The peer must prove that it has that secret, because
-/// the file may be left over from an earlier cluster.
-fn wait_for_local_peer(options: &ServerOptions) -> Result<Option<PathBuf>> {
+/// address. Returns `None` if no such peer appears in time, or if the server must keep
+/// `local_copy`. The peer must prove that it has the secret, because the file may be left over from
+/// an earlier cluster.
+fn secret_to_copy(options: &ServerOptions, local_copy: &Path) -> Result<Option<PathBuf>> {
     let authorities = options.tls.as_ref().and_then(|files| files.authorities.as_deref());
     let tls = tls::load_for_command(authorities)?;
-    let confirmed_file = |peer: &HostPort| {
-        let file = local_instances::secret_file(peer)?;
-        let (_, secrets) = read(&file).ok()?;
-        PeerClient::connect(&peer.to_string(), LOCAL_PEER_TIMEOUT, &secrets, tls.as_ref()).ok()?;
-        Some(file)
+    let accepts = |peer: &HostPort, file: &Path| {
+        read(file).is_ok_and(|(_, secrets)| {
+            let address = peer.to_string();
+            PeerClient::connect(&address, LOCAL_PEER_TIMEOUT, &secrets, tls.as_ref()).is_ok()
+        })
     };
+    let confirmed_file =
+        |peer: &HostPort| local_instances::secret_file(peer).filter(|file| accepts(peer, file));
+    if local_copy.exists() {
+        if instance_options::instance_directories(&options.data_dir).next().is_some() {
+            return Ok(None);
+        }
+        // An earlier start without --peer may have generated the copy and then failed, for example
+        // because its port was in use. No peer would ever accept that secret.
+        let replacement = |peer| confirmed_file(peer).filter(|_| !accepts(peer, local_copy));
+        return Ok(options.peers.iter().find_map(replacement));
+    }
     let deadline = Instant::now() + LOCAL_PEER_TIMEOUT;
-    while options.peers.iter().any(HostPort::is_loopback) && Instant::now() < deadline {
+    while options.peers.iter().any(local_instances::is_local) && Instant::now() < deadline {
         if let Some(file) = options.peers.iter().find_map(confirmed_file) {
             return Ok(Some(file));
         }
@@ -132,8 +148,18 @@ fn wait_for_local_peer(options: &ServerOptions) -> Result<Option<PathBuf>> {
 /// Reads the cluster secrets for a command such as `basalt status`: from `--cluster-secret-file`,
 /// from a local peer, or from the default data directory. An error includes a hint about the flag.
 pub fn read_for_command(cluster: &ClusterArguments) -> Result<Secrets> {
-    let of_local_peer = peers(&cluster.peer)?.iter().find_map(local_instances::secret_file);
+    let peers = peers(&cluster.peer)?;
+    let of_local_peer = peers.iter().find_map(local_instances::secret_file);
     let path = cluster.cluster_secret_file.clone().or(of_local_peer);
+    if path.is_none()
+        && !Path::new(DEFAULT_PATH).exists()
+        && let Some(absence) = local_instances::describe_absence(&peers)
+    {
+        bail!(
+            "{absence}; use --peer to name another instance, or --cluster-secret-file to name \
+             {SECRET_HINT}"
+        );
+    }
     let read = read(path.as_deref().unwrap_or(Path::new(DEFAULT_PATH)))
         .with_context(|| format!("--cluster-secret-file must point to {SECRET_HINT}"));
     Ok(read?.1)

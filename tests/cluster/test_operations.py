@@ -396,17 +396,57 @@ def test_cluster_is_assembled_and_shrunk_without_secrets_or_further_ports(tmp_pa
                 assert value(db, "SELECT current_user") == "admin"
 
 
+ANY_PORTS = "--pg-listen :0 --http-listen :0"
+
+
+def local_status(home, peer):
+    return basalt(home, "status", f"--peer={peer}").stdout
+
+
+def test_instance_joins_after_a_first_start_that_found_its_port_in_use(tmp_path):
+    port, other = free_ports(2)
+    with servers(tmp_path, f"run --listen :{port} {ANY_PORTS}"):
+        wait_until(lambda: "1 of 1 online" in local_status(tmp_path, f":{port}"))
+        failed = basalt(tmp_path, "run", "--data-dir=second", f"--listen=:{port}", timeout=60)
+        assert "cannot listen" in failed.stderr
+        corrected = f"run --data-dir second --listen :{other} --peer :{port} {ANY_PORTS}"
+        with servers(tmp_path, corrected):
+            wait_until(lambda: "2 of 2 online" in local_status(tmp_path, f":{port}"))
+
+
+def test_clusters_on_one_port_of_two_loopback_addresses_have_their_own_secrets(tmp_path):
+    (port,) = free_ports(1)
+    first, second, unused = (f"127.0.0.{host}:{port}" for host in (1, 2, 3))
+    commands = f"""run --data-dir first --listen {first} {ANY_PORTS}
+                   run --data-dir second --listen {second} {ANY_PORTS}"""
+    with servers(tmp_path, commands):
+        wait_until(lambda: all(peer in local_status(tmp_path, peer) for peer in (first, second)))
+        assert first in local_status(tmp_path, f"localhost:{port}")
+        missing = basalt(tmp_path, "status", f"--peer={unused}").stderr
+        assert f"no instance of this user was found at {unused}, but one at {first}" in missing
+
+
+def test_first_steps_work_with_any_data_directory_and_wildcard_addresses(tmp_path):
+    ports = "--listen :0 --pg-listen 0.0.0.0:0 --http-listen 0.0.0.0:0"
+    with servers(tmp_path, f"""run --data-dir "ann's data" {ports}"""):
+        log = tmp_path / "1.log"
+        wait_until(lambda: "accepting clients" in log.read_text())
+        text = log.read_text().replace("...", PASSWORD)
+        command = re.search(r"to set a password, run: basalt (.*)", text)[1]
+        assert basalt(tmp_path, *shlex.split(command)).returncode == 0
+        assert "postgres://admin@127.0.0.1:" in text and "http://127.0.0.1:" in text
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs to act as another user")
 def test_another_user_cannot_join_or_control_a_local_cluster():
     with tempfile.TemporaryDirectory() as name:
         home, (port, other) = pathlib.Path(name), free_ports(2)
         home.chmod(0o777)
         binary = shutil.copy(server_binary(), home)
-        ports = "--pg-listen :0 --http-listen :0"
-        with servers(home, f"run --listen :{port} {ports}"):
+        with servers(home, f"run --listen :{port} {ANY_PORTS}"):
             wait_until(lambda: f":{port} " in basalt(home, "status", f"--peer=:{port}").stdout)
             uuid = basalt(home, "status", f"--peer=:{port}").stdout.split(f":{port} ")[1].split()[0]
-            join = f"run --data-dir other --listen :{other} {ports}"
+            join = f"run --data-dir other --listen :{other} {ANY_PORTS}"
             for command in ("status", f"expel --instance-uuid {uuid}", join):
                 arguments = [*command.split(), f"--peer=:{port}"]
                 refused = basalt(home, *arguments, binary=binary, user=65534, timeout=60)
