@@ -78,12 +78,12 @@ pub struct ColdState {
 pub struct Throttle {
     /// The value of `Store::cold_growth` and the time at the last update.
     pub growth: u64,
-    pub updated_at: Mono,
+    pub(super) updated_at: Mono,
     /// The bytes that were written in excess of the allowed rate.
-    pub excess: u64,
+    pub(super) excess: u64,
     pub is_delaying: bool,
     /// The total time for which writes were delayed, in nanoseconds.
-    pub delayed_ns: u64,
+    pub(super) delayed_ns: u64,
 }
 
 impl ColdState {

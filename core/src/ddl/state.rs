@@ -11,13 +11,13 @@ pub struct DecisionState {
     /// Whether a commit is in flight. The next one must be resolved against its result.
     pub is_committing: bool,
     /// The bytes of decisions that may be committed before the catalog's size is checked again.
-    pub bytes_until_size_check: usize,
-    pub is_cleaning_up: bool,
-    pub next_cleanup: Mono,
+    pub(super) bytes_until_size_check: usize,
+    pub(super) is_cleaning_up: bool,
+    pub(super) next_cleanup: Mono,
     /// When this leader first saw each open draft.
-    pub open_since: BTreeMap<TransactionId, Mono>,
+    pub(super) open_since: BTreeMap<TransactionId, Mono>,
     /// When this leader first saw each commit decision.
-    pub committed_since: BTreeMap<TransactionId, Mono>,
+    pub(super) committed_since: BTreeMap<TransactionId, Mono>,
     /// The open drafts whose instances did not respond to the last probe.
-    pub unresponsive: BTreeSet<TransactionId>,
+    pub(super) unresponsive: BTreeSet<TransactionId>,
 }

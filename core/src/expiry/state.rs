@@ -34,9 +34,9 @@ pub struct TableExpiry {
     /// The time at which the next step is due.
     pub due: Mono,
     /// The unfinished pass, if there is one.
-    pub pass: Option<Pass>,
+    pub(super) pass: Option<Pass>,
     /// Whether it is known that no dump with this table is being restored.
-    pub is_restored: bool,
+    pub(super) is_restored: bool,
 }
 
 /// One scan for expired rows.
@@ -48,9 +48,9 @@ pub struct Pass {
     /// by then.
     pub started: i64,
     /// The keys that were examined without finding an expired row.
-    pub unexpired: u64,
+    pub(super) unexpired: u64,
     /// The expired rows that remain.
-    pub skipped: u64,
+    pub(super) skipped: u64,
     pub has_failed: bool,
 }
 

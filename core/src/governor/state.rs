@@ -34,19 +34,19 @@ pub struct GovernorState {
     /// The latest load from each instance that leads a replica set. A change causes no planning.
     loads: BTreeMap<InstanceId, ReplicasetLoad>,
     /// The last move from each replica set that was logged.
-    pub logged_moves: BTreeMap<GroupId, Step>,
+    pub(super) logged_moves: BTreeMap<GroupId, Step>,
     pub clocks: ClockSamples,
     pub in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
     /// ended or this instance became the ring leader.
     pub dirty: bool,
-    pub planned_at: LogIndex,
+    pub(super) planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
-    pub balanced_at: Mono,
+    pub(super) balanced_at: Mono,
     /// When full leaders and stalled drains were last looked for.
-    pub room_checked_at: Mono,
+    pub(super) room_checked_at: Mono,
     /// The leadership transfers planned by the last balance check.
-    pub last_transfers: Vec<Step>,
+    pub(super) last_transfers: Vec<Step>,
 }
 
 /// The number of buckets that a leaving replica set has left, and the time since which it has.

@@ -43,7 +43,7 @@ pub struct AdvisoryClaims {
     /// this time.
     pub lease_start: Mono,
     /// Whether the renewal task is running.
-    pub is_renewing: bool,
+    pub(in crate::advisory) is_renewing: bool,
 }
 
 #[derive(Debug)]

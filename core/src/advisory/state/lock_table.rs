@@ -28,7 +28,7 @@ pub struct AdvisoryTable {
     old_incarnations: BTreeSet<u64>,
     locks: BTreeMap<AdvisoryKey, LockEntry>,
     /// Whether a round of collecting the instances' claims is in progress.
-    pub is_collecting: bool,
+    pub(in crate::advisory) is_collecting: bool,
 }
 
 /// The leader's record of one instance's claims and lease.

@@ -10,14 +10,14 @@ use basalt_runtime::{Mono, PeerAddr};
 pub struct Discovery {
     /// The time since which a local Raft group has had no known leader.
     pub leaderless_since: Option<Mono>,
-    pub next_warning: Mono,
+    pub(in crate::membership) next_warning: Mono,
     /// The addresses that replied but do not belong to this cluster.
-    pub unknown_peers: BTreeMap<PeerAddr, UnknownPeer>,
+    pub(in crate::membership) unknown_peers: BTreeMap<PeerAddr, UnknownPeer>,
     /// The earliest time at which another message from a foreign cluster is logged.
-    pub next_foreign_warning: Mono,
+    pub(in crate::membership) next_foreign_warning: Mono,
     /// The admitted instances that were not in the ring's Raft group at its leader's last check.
-    pub outside_ring: BTreeSet<InstanceId>,
-    pub next_greeting: Mono,
+    pub(in crate::membership) outside_ring: BTreeSet<InstanceId>,
+    pub(in crate::membership) next_greeting: Mono,
 }
 
 /// A peer that is not a member of this cluster.

@@ -77,8 +77,8 @@ pub struct PeerFile {
     /// The ring's applied index, and whether the replica set had a quorum without this instance,
     /// when the `members` file was last checked for being up to date. The check is skipped until
     /// either changes.
-    pub last_checked: Option<(LogIndex, bool)>,
-    pub writing: bool,
+    pub(in crate::membership) last_checked: Option<(LogIndex, bool)>,
+    pub(in crate::membership) writing: bool,
 }
 
 impl PeerFile {

@@ -12,12 +12,12 @@ pub struct ReportState {
     pub next_report: Mono,
     pub last_report: Vec<GroupReport>,
     /// The ring leader at the time of the last report.
-    pub reported_to: Option<InstanceId>,
-    pub is_bootstrapping: bool,
-    pub is_registering: bool,
+    pub(in crate::membership) reported_to: Option<InstanceId>,
+    pub(in crate::membership) is_bootstrapping: bool,
+    pub(in crate::membership) is_registering: bool,
     /// The ring log index at which the ring's record of this instance (addresses, failure domain
     /// and version) was last found to be up to date.
-    pub registered_at: LogIndex,
+    pub(in crate::membership) registered_at: LogIndex,
     /// Whether the wall clock disagreed with the cluster's time at the last report.
     is_clock_wrong: bool,
 }

@@ -56,5 +56,5 @@ pub struct MemorySample {
     /// The resident set size, in bytes.
     pub resident: u64,
     /// The end of the current period of memory pressure, which a refused allocation starts.
-    pub pressure_until: Mono,
+    pub(super) pressure_until: Mono,
 }

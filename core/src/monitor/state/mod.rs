@@ -14,7 +14,7 @@ pub struct MonitorState {
     pub(crate) wait_events: WaitEvents,
     pub statements: StatementTracker,
     /// The Unix time in seconds at which the process's TLS certificate expires, if it has one.
-    pub certificate_expiry: Option<u64>,
+    pub(super) certificate_expiry: Option<u64>,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
     pub commit_replies: Vec<(TransactionId, bool)>,
 }

@@ -37,7 +37,7 @@ pub struct QueryState {
     pub(super) hidden_keys: RefCell<KeySequence>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
-    pub sequence_calls: SequenceCalls,
+    pub(super) sequence_calls: SequenceCalls,
     pub snapshot_readers: WaitingReaders,
 }
 

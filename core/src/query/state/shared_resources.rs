@@ -17,7 +17,7 @@ pub struct StatementResources {
     pub plans: PlanCache,
     pub key: Vec<u8>,
     /// An empty buffer for the encoded rows of a forwarded statement.
-    pub result_rows: Vec<u8>,
+    pub(in crate::query) result_rows: Vec<u8>,
     /// An empty buffer for the parameters of a forwarded read by key.
     pub params: Vec<Datum>,
     pub point: PointScratch,

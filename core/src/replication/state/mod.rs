@@ -39,7 +39,7 @@ pub struct CatchUpState {
     pub readers: BTreeSet<InstanceId>,
     /// For each follower that is catching up, the index after which it needs entries, and the time
     /// at which that was last known.
-    pub holds: BTreeMap<InstanceId, (LogIndex, Mono)>,
+    pub(super) holds: BTreeMap<InstanceId, (LogIndex, Mono)>,
     /// The size of the entries that have been read for followers since the instance started.
     pub bytes_read: u64,
 }

@@ -18,14 +18,14 @@ use crate::message::SnapshotChunk;
 #[derive(Default)]
 pub struct SnapshotState {
     /// The groups for which a snapshot is being written or obsolete files are being removed.
-    pub creating: BTreeMap<GroupId, ()>,
+    pub(in crate::replication) creating: BTreeMap<GroupId, ()>,
     /// The earliest time for the next attempt after a failed snapshot.
     pub not_before: BTreeMap<GroupId, Mono>,
     /// The replica set's applied index when a snapshot was last due, and the time at which one was
     /// first due at that index.
-    pub due_since: Option<(LogIndex, Mono)>,
+    pub(in crate::replication) due_since: Option<(LogIndex, Mono)>,
     /// The index that a snapshot of the replica set must reach for a `CHECKPOINT`.
-    pub checkpoint_index: LogIndex,
+    pub(in crate::replication) checkpoint_index: LogIndex,
     /// The number of consecutive failed snapshot attempts.
     pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, SnapshotFetch>,
@@ -34,7 +34,7 @@ pub struct SnapshotState {
     pub fallback: BTreeMap<GroupId, LogIndex>,
     /// The index of the group's current snapshot, if that or a newer one could not be read, so that
     /// a new one must be created.
-    pub unreadable: BTreeMap<GroupId, LogIndex>,
+    pub(in crate::replication) unreadable: BTreeMap<GroupId, LogIndex>,
     pub staged: BTreeMap<GroupId, (LogIndex, StagedSnapshot)>,
     /// The replica set's snapshot, between its installation and the loading of its rows.
     pub installed: Option<UnloadedStore>,
@@ -43,15 +43,15 @@ pub struct SnapshotState {
     pub readers: BTreeMap<ReaderKey, OpenReader>,
     /// The snapshot files from which a follower's chunk request is currently being served, each
     /// with that follower's address.
-    pub active_pulls: BTreeSet<ReaderKey>,
+    pub(in crate::replication) active_pulls: BTreeSet<ReaderKey>,
     /// The file positions of closed snapshot readers, so that a follower's next request can resume
     /// there. The number of entries is bounded.
-    pub saved_positions: BTreeMap<ReaderKey, ChunkPosition>,
+    pub(in crate::replication) saved_positions: BTreeMap<ReaderKey, ChunkPosition>,
     pub transfers: SnapshotTransfers,
     /// The groups that may have obsolete snapshot files.
     pub needs_cleanup: BTreeSet<GroupId>,
     /// The time of the next check for due snapshot work.
-    pub next_poll: Mono,
+    pub(in crate::replication) next_poll: Mono,
 }
 
 impl SnapshotState {
@@ -136,15 +136,15 @@ pub struct SnapshotFetch {
     pub index: LogIndex,
     pub from: PeerAddr,
     /// When the last pull was sent.
-    pub last_pull_at: Mono,
+    pub(in crate::replication) last_pull_at: Mono,
     /// Whether any chunk has arrived since the wait for the next one began.
-    pub is_arriving: bool,
+    pub(in crate::replication) is_arriving: bool,
     /// The chunks that have been requested but not yet loaded.
     pub requested: Range<u32>,
     /// The requested chunks that arrived before they were needed.
     pub buffered: BTreeMap<u32, SnapshotChunk>,
     /// An offer from the leader of a later term, which supersedes this fetch.
-    pub next_offer: Option<(raft::SnapshotMeta, raft::Message)>,
+    pub(in crate::replication) next_offer: Option<(raft::SnapshotMeta, raft::Message)>,
 }
 
 impl SnapshotFetch {

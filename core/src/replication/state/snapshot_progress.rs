@@ -51,7 +51,7 @@ pub struct TransferPoll {
     /// The followers whose transfers must be reported to Raft, each with whether it succeeded.
     pub reports: Vec<(InstanceId, bool)>,
     /// Whether a follower no longer needs a snapshot file that was retained for it.
-    pub has_released_snapshot: bool,
+    pub(in crate::replication) has_released_snapshot: bool,
 }
 
 /// The snapshot transfers of all groups that this instance leads.

@@ -5,7 +5,7 @@
 pub struct Token {
     pub text: String,
     /// Whether it began with a quote, which makes a keyword an ordinary name.
-    pub is_quoted: bool,
+    pub(super) is_quoted: bool,
 }
 
 impl Token {
