@@ -1,4 +1,7 @@
 //! Tests that the assertions of transactions, replication and rebalancing stop a planted mistake.
+//!
+//! An assertion whose mistake needs a change of the protocol itself has no test here. To check one,
+//! skip the step that establishes its invariant, and run the instance tests or the simulator.
 
 use basalt_base::{BucketId, LogIndex, Term, TransactionId};
 use basalt_consensus::raft::SnapshotMeta;
