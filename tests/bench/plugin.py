@@ -11,12 +11,13 @@ server's processes. Needs pgbench, postgres, initdb and psql on PATH.
 import argparse
 import os
 import pathlib
+import statistics
 import subprocess
 import tempfile
 import urllib.request
 
 from tests.bench import throughput
-from tests.bench.results import show
+from tests.bench.results import RATIO, Table, median_ratio
 from tests.bench.servers import QUIET, Basalt, Postgres, running
 from tests.harness.plugins import install_testbed
 from tests.harness.process import run
@@ -58,21 +59,22 @@ def cpu_per_read(basalt, read):
 
 
 def measure_round(basalt, postgres, seconds, rows):
+    """Returns the server's CPU microseconds per read and per transaction, by row of the table."""
     url = f"http://127.0.0.1:{basalt.http_port}/testbed/read_accounts?reads={READS}&accounts={rows}"
     call = f"CALL testbed.read_accounts({READS // 100}, {rows}, NULL);\n" * 100
 
     def measure(server, case):
-        return throughput.measure(server, case, seconds, "pgbench_accounts", rows)
+        return throughput.measure(server, case, seconds, "pgbench_accounts", rows)[1]
 
     reads = {
-        "typed": cpu_per_read(basalt, lambda: urllib.request.urlopen(url).read()),
-        "in txn": cpu_per_read(basalt, lambda: basalt.psql(call)),
-        "prepared": measure(basalt, "select")[1],
+        "Read by key in a plugin": cpu_per_read(basalt, lambda: urllib.request.urlopen(url).read()),
+        "Read by key in a plugin's transaction": cpu_per_read(basalt, lambda: basalt.psql(call)),
+        "Read by key from a client": measure(basalt, "select"),
     }
     tpcb = {
-        "plugin": measure(basalt, "call")[0],
-        "pgbench": measure(basalt, "tpcb")[0],
-        "plpgsql": measure(postgres, "call")[0],
+        "TPC-B as a plugin's procedure": measure(basalt, "call"),
+        "TPC-B from a client": measure(basalt, "tpcb"),
+        "TPC-B in PL/pgSQL on PostgreSQL": measure(postgres, "call"),
     }
     return reads, tpcb
 
@@ -100,9 +102,14 @@ def main():
             rounds = [
                 measure_round(basalt, postgres, args.seconds, rows) for _ in range(args.rounds)
             ]
-    for (work, unit), samples in zip([("point read", "CPU us"), ("tpcb", "per s")], zip(*rounds)):
-        figures = {name: [sample[name] for sample in samples] for name in samples[0]}
-        show(work, unit, figures, base=next(iter(figures)))
+    table = Table("Operation", f"The table has {rows:,} accounts.")
+    for samples in zip(*rounds):
+        costs = {name: [sample[name] for sample in samples] for name in samples[0]}
+        in_plugin = next(iter(costs.values()))
+        for name, values in costs.items():
+            ratio = median_ratio(values, in_plugin)
+            table.add(name, {"Server CPU": statistics.median(values), RATIO: ratio}, "µs")
+    table.publish()
 
 
 if __name__ == "__main__":

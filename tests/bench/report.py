@@ -64,6 +64,7 @@ SECTIONS = {
     "instructions": Section("transactions --only counts", ""),
     "placement": Section("transactions --only clusters", FEW, ()),
     "procedures": Section("procedures", "--rounds 1 --warehouses 1 --transactions 100"),
+    "plugin": Section("plugin", "--rounds 1 --seconds 1 --profile debug"),
     "shapes": Section("shapes", "--users 500 --seconds 0.001 --replica-sets 1 --applications"),
     "analytics": Section("analytics", "--scale 0.01 --only 3 6", ("PostgreSQL", "DuckDB")),
     "indexes": Section("indexes", "--users 1000"),
