@@ -49,7 +49,9 @@ pub struct Lowering<'a> {
     depth: usize,
     /// The clauses that no `INSERT` has claimed yet.
     inserts: InsertClauses,
-    /// The number of subqueries in `FROM` that have been given an alias.
+    /// The number of enclosing queries.
+    query_level: usize,
+    /// The number of subqueries in `FROM` that have been given an alias in the innermost query.
     unnamed_subqueries: usize,
 }
 
@@ -61,7 +63,7 @@ impl<'a> Lowering<'a> {
     /// Creates a converter for nodes that are inside `depth` expressions and set operations.
     pub fn at_depth(source: &'a Source<'a>, depth: usize) -> Lowering<'a> {
         let inserts = InsertClauses::default();
-        Lowering { source, offset: 0, depth, inserts, unnamed_subqueries: 0 }
+        Lowering { source, offset: 0, depth, inserts, query_level: 0, unnamed_subqueries: 0 }
     }
 
     /// Runs `lower` one level deeper. Fails with `54001` beyond [`DEPTH_MAX`] levels.

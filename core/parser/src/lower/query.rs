@@ -19,6 +19,8 @@ impl Lowering<'_> {
             || query.format_clause.is_some()
             || !query.pipe_operators.is_empty();
         unsupported(&[(has_other_clause, "this clause of a query")])?;
+        self.query_level += 1;
+        let outer_count = std::mem::take(&mut self.unnamed_subqueries);
         let with = query.with.as_mut().map(|with| self.with(with)).transpose()?;
         let body = self.body(&mut query.body)?;
         let order_by = match query.order_by.as_mut().map(|order| &mut order.kind) {
@@ -29,6 +31,8 @@ impl Lowering<'_> {
         let (limit, with_ties, offset, locks) = (None, false, None, self.locks(&mut query.locks)?);
         let mut lowered = Box::new(Query { with, body, order_by, limit, with_ties, offset, locks });
         self.add_limit(query, &mut lowered)?;
+        self.unnamed_subqueries = outer_count;
+        self.query_level -= 1;
         let has_clause = !lowered.order_by.is_empty()
             || lowered.limit.is_some()
             || lowered.offset.is_some()
@@ -362,12 +366,17 @@ impl Lowering<'_> {
         Ok(TableFactor { source, alias })
     }
 
-    /// Returns an alias for a subquery that has none. It is the one that PostgreSQL prints in
-    /// views.
+    /// Returns an alias for a subquery that has none. In the outermost query, it is the one that
+    /// PostgreSQL prints in views.
+    ///
+    /// The alias depends only on the level of the query and the position within it. It therefore
+    /// hides no alias of an enclosing query, and an expression that `GROUP BY` or `ORDER BY` repeats
+    /// still equals the one in the select list.
     fn unnamed_subquery(&mut self) -> TableAlias {
-        let name = match self.unnamed_subqueries {
-            0 => "unnamed_subquery".to_owned(),
-            count => format!("unnamed_subquery_{count}"),
+        let name = match (self.query_level, self.unnamed_subqueries) {
+            (1, 0) => "unnamed_subquery".to_owned(),
+            (1, count) => format!("unnamed_subquery_{count}"),
+            (level, count) => format!("unnamed_subquery_{level}_{count}"),
         };
         self.unnamed_subqueries += 1;
         TableAlias { name: basalt_ast::Ident::new(&name), columns: Vec::new() }
