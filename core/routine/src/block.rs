@@ -70,7 +70,9 @@ impl RoutineContext<'_> {
     ) -> SqlResult<()> {
         let types = column_types(query);
         let casts = step.casts.as_ref().map(|sql| self.prepare(sql, &types)).transpose()?;
-        if column_types(casts.as_deref().unwrap_or(query)) != column_types(block) {
+        // The columns of a block have no collation, because nothing compares their values.
+        let returned = column_types(casts.as_deref().unwrap_or(query));
+        if !returned.into_iter().map(SqlType::uncollated).eq(column_types(block)) {
             return Err(changed_type());
         }
         for row in result {

@@ -127,14 +127,20 @@ impl<'a> BlockParser<'a> {
     /// Consumes the text up to and including the `terminator` that is outside parentheses and
     /// `CASE`, and returns the text before it.
     fn until(&mut self, terminator: &str) -> Option<&'a str> {
-        let (start, mut depth) = (self.next.start, 0_usize);
-        while depth > 0 || !self.is_any(&[terminator]) {
+        let (start, mut depth, mut cases) = (self.next.start, 0_usize, 0_usize);
+        while depth > 0 || cases > 0 || !self.is_any(&[terminator]) {
+            // Within a query, `CASE` and `END` can also be the names of columns.
+            let is_in_condition = depth == 0 && terminator == "THEN";
             if self.is_any(&["", ";"]) {
                 return None;
-            } else if self.is_any(&["(", "CASE"]) {
+            } else if self.is_any(&["("]) {
                 depth += 1;
-            } else if self.is_any(&[")", "END"]) {
+            } else if self.is_any(&[")"]) {
                 depth = depth.checked_sub(1)?;
+            } else if is_in_condition && self.is_any(&["CASE"]) {
+                cases += 1;
+            } else if is_in_condition && self.is_any(&["END"]) {
+                cases = cases.checked_sub(1)?;
             }
             self.advance();
         }

@@ -215,8 +215,10 @@ impl Translator {
                     Some(Token::DollarQuotedString(_))
                 )
         };
-        let has_language = all().any(|at| self.has_words(at, &["LANGUAGE"]));
-        if let Some(at) = all().find(is_body).filter(|_| !has_language) {
+        let Some(at) = all().find(is_body) else { return };
+        // The procedure or a parameter can be called `language`, so skip the parameter list.
+        let clauses = (0..at).rfind(|at| self.is(*at, &Token::RParen)).unwrap_or(0);
+        if !(clauses..self.tokens.len()).any(|at| self.has_words(at, &["LANGUAGE"])) {
             let language = vec![Token::make_keyword("LANGUAGE"), Token::make_keyword("SQL")];
             self.edits.push((at..at, language));
         }

@@ -122,13 +122,13 @@ pub fn extract(
     let Some(open) = (1..end).rev().charging(TOKEN_STEPS).find(is_open) else { return Ok(None) };
     // Each item has a name, an equals sign, a value, and a comma or the closing parenthesis.
     let items = tokens[open + 1..end].chunks(4);
-    let is_item = |item: &[TokenWithSpan]| {
-        matches!(item, [_, equals, _, after]
-            if equals.token == Token::Eq && matches!(after.token, Token::Comma | Token::RParen))
-    };
+    let is_item =
+        |item: &[TokenWithSpan]| matches!(item, [_, equals, _, _] if equals.token == Token::Eq);
+    let mut separators = items.clone().rev().skip(1).map(|item| &item[3].token);
     let is_clause = is_word(&tokens[open - 1], "OPTION")
         && tokens[end - 1].token == Token::RParen
-        && items.clone().all(is_item);
+        && items.clone().all(is_item)
+        && separators.all(|separator| *separator == Token::Comma);
     if !accepts_clause || !is_clause {
         return Ok(None);
     }

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `bucket_id` | `bucket_id(table, key…)`; as the first column of a primary key, nothing |
 //! | `col_2`, `"COLUMN_2"` | a subquery's second expression without an alias; `column2` of `VALUES` |
-//! | `total(x)`, `group_concat(x)` | `coalesce(sum(x), 0)::float8`, `string_agg(x, ',')` |
+//! | `total(x)` | `coalesce(sum(x), 0)::float8` |
+//! | `group_concat(x)`, `string_agg(x)` | `string_agg(x, ',')` |
 //! | `DO UPDATE SET n = n + 1` | `n` of the existing row |
 //! | `DO REPLACE` | `DO UPDATE SET` each column to its new value |
 //! | `ARRAY[]`, `ARRAY[NULL, '1']` | an array of the type of the column that it is assigned to |
@@ -18,6 +19,7 @@
 //! Views and the other [stored trees](super::resolved_tree) contain only PostgreSQL's SQL, so that
 //! they can be dumped and no later object can capture their names. They cannot use these meanings.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_ast::{
@@ -44,6 +46,15 @@ use super::{Binder, BoundCall, BoundStatement, ExprBinder};
 const BUCKET_ID: &str = "bucket_id";
 /// The name that qualifies the variables of a block, as it does in a PL/pgSQL `DO`.
 const BLOCK_NAME: &str = "inline_code_block";
+
+/// A column of the query of one step of a block.
+struct StepColumn {
+    name: String,
+    ty: SqlType,
+    /// Whether the value is a literal that has the type `text` only by default. As in `UNION`, it
+    /// takes the type that the other `RETURN QUERY` steps have in this column.
+    is_untyped: bool,
+}
 
 impl Binder<'_> {
     /// Fails with `0A000` if Picodata's `feature` is used in a stored definition, or in a cluster
@@ -168,8 +179,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// Binds a call of `total` or `group_concat`. Returns `None` for any other call, or if the name
-    /// is or may become that of a user-defined function.
+    /// Binds a call of `total`, `group_concat` or `string_agg` without a separator. Returns `None`
+    /// for any other call, or if the name is or may become that of a user-defined function.
     pub(super) fn picodata_aggregate(
         &mut self,
         call: &ast::Function,
@@ -179,6 +190,8 @@ impl Binder<'_> {
         let built_in = match (name.name.as_str(), call.args.exprs.len()) {
             ("total", 1) => "sum",
             ("group_concat", 1 | 2) => "string_agg",
+            // `string_agg(x ORDER BY y, ';')` has a misplaced separator, and must remain an error.
+            ("string_agg", 1) if call.args.order.is_empty() => "string_agg",
             _ => return Ok(None),
         };
         // A function can call itself while it is created, or a later one while a dump is restored.
@@ -253,15 +266,12 @@ impl Binder<'_> {
         error: SqlError,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let is_untyped = |element: &ast::Expr| {
-            matches!(element, ast::Expr::Value(Value::Null | Value::String(_), _))
-        };
         let (ast::Expr::Array(written), Some(ty)) = (value, column.ty.element()) else {
             return Err(error);
         };
         let lacks_type =
             matches!(error.state, SqlState::DatatypeMismatch | SqlState::IndeterminateDatatype);
-        if !lacks_type || !written.iter().all(is_untyped) {
+        if !lacks_type || !written.iter().all(is_untyped_literal) {
             return Err(error);
         }
         self.check_picodata("an array without a type")?;
@@ -364,7 +374,8 @@ impl Binder<'_> {
         }
         let mut types = self.exprs.params.known().to_vec();
         let param_count = types.len();
-        let mut names: Vec<String> = (1..=param_count).map(unused_name).collect();
+        let unused = unused_name(block);
+        let mut names = vec![unused.clone(); param_count];
         // For each enclosing `IF`, its end and the number of names that are declared outside it.
         let mut scopes: Vec<(usize, usize)> = Vec::new();
         let (mut steps, mut results) = (Vec::new(), Vec::new());
@@ -390,7 +401,8 @@ impl Binder<'_> {
                 (StepKind::Change, _) => {}
                 (StepKind::Return, Some(columns)) => results.push((at, columns)),
                 (StepKind::Let(name), Some(columns)) if columns.len() == 1 => {
-                    declare(name, &mut names, scopes.last().map_or(0, |(_, count)| *count))?;
+                    let outer_count = scopes.last().map_or(0, |(_, count)| *count);
+                    declare(name, &mut names, outer_count, &unused)?;
                     types.push(columns[0].ty);
                 }
                 _ => {
@@ -424,7 +436,7 @@ impl Binder<'_> {
         &self,
         sql: &str,
         types: &mut Vec<SqlType>,
-    ) -> SqlResult<Option<Vec<ResultColumn>>> {
+    ) -> SqlResult<Option<Vec<StepColumn>>> {
         let parsed = parse_cached(sql)?;
         let Some(stmt @ Stmt::InRoutine(statement, variables)) =
             parsed.as_deref().map(|parsed| &parsed.stmt)
@@ -437,17 +449,21 @@ impl Binder<'_> {
         let bound = binder.statement(statement);
         binder.check_schema_usage(stmt)?;
         *types = binder.exprs.params.known().to_vec();
-        Ok(match bound? {
-            BoundStatement::Query { columns, .. } => Some(columns),
-            _ => None,
-        })
+        let BoundStatement::Query { columns, .. } = bound? else { return Ok(None) };
+        let literals = untyped_literals(statement, columns.len());
+        let describe = |(at, column): (usize, ResultColumn)| StepColumn {
+            name: column.name,
+            ty: column.ty,
+            is_untyped: literals.contains(&at),
+        };
+        Ok(Some(columns.into_iter().enumerate().map(describe).collect()))
     }
 
     /// Returns the columns of a block whose `RETURN QUERY` steps have the `results`, and gives
     /// casts to the `steps` that need them. As in `UNION`, the first query determines the names.
     fn block_columns(
         &mut self,
-        results: &[(usize, Vec<ResultColumn>)],
+        results: &[(usize, Vec<StepColumn>)],
         steps: &mut [BlockStep],
     ) -> SqlResult<Option<Vec<ResultColumn>>> {
         let mismatch = || {
@@ -460,16 +476,26 @@ impl Binder<'_> {
         }
         let mut common = Vec::with_capacity(first.len());
         for (at, column) in first.iter().enumerate() {
-            let values = results.iter().map(|(_, columns)| Expr::null(columns[at].ty));
+            let values = results.iter().map(|(_, columns)| match &columns[at] {
+                StepColumn { is_untyped: true, .. } => Expr::null(SqlType::Unknown),
+                StepColumn { ty, .. } => Expr::null(ty.uncollated()),
+            });
             let ty = self.exprs.coalesce(values.collect()).map_err(|_| mismatch())?.ty();
             let name = column.name.clone();
             common.push(ResultColumn { name, ty, typmod: -1, origin: None, domain: None });
         }
         for (at, columns) in results {
-            if columns.iter().zip(&common).any(|(own, wanted)| own.ty != wanted.ty) {
-                let cast =
-                    |(n, of): (usize, &ResultColumn)| format!("${n}::{}", format_type(of.ty, -1));
-                let casts: Vec<String> = (1..).zip(&common).map(cast).collect();
+            let differs = |column: usize| columns[column].ty.uncollated() != common[column].ty;
+            if (0..common.len()).any(differs) {
+                // The other columns get no cast, because their types may have no visible name.
+                let cast = |column: usize| {
+                    if differs(column) {
+                        format!("${}::{}", column + 1, format_type(common[column].ty, -1))
+                    } else {
+                        format!("${}", column + 1)
+                    }
+                };
+                let casts: Vec<String> = (0..common.len()).map(cast).collect();
                 steps[*at].casts = Some(format!("SELECT {}", casts.join(", ")));
             }
         }
@@ -477,21 +503,42 @@ impl Binder<'_> {
     }
 }
 
-/// Returns a name for the parameter `number` of a step, if that is not a visible variable.
-fn unused_name(number: usize) -> String {
-    format!("parameter {number}")
+/// Returns the positions at which the select list of `statement`, which has `width` columns, has
+/// `NULL` or a string literal without a cast.
+fn untyped_literals(statement: &ast::Statement, width: usize) -> BTreeSet<usize> {
+    let ast::Statement::Query(query) = statement else { return BTreeSet::new() };
+    let SetExpr::Select(select) = &query.body else { return BTreeSet::new() };
+    let is_untyped = |item: &SelectItem| matches!(item, SelectItem::Expr { expr, .. } if is_untyped_literal(expr.without_parens()));
+    output_positions(&select.projection, width, is_untyped).flatten().collect()
+}
+
+fn is_untyped_literal(value: &ast::Expr) -> bool {
+    matches!(value, ast::Expr::Value(Value::Null | Value::String(_), _))
+}
+
+/// Returns a name that no variable of `block` has. The parameters of a step have this name unless
+/// they are visible variables.
+fn unused_name(block: &Block) -> String {
+    let mut declared = BTreeSet::new();
+    for step in &block.steps {
+        if let StepKind::Let(name) = &step.kind {
+            declared.insert(name);
+        }
+    }
+    let mut candidates = (1_usize..).map(|number| format!("parameter {number}"));
+    candidates.find(|name| !declared.contains(name)).expect("a block has finitely many variables")
 }
 
 /// Adds the variable `name` to `names`, of which the first `outer_count` are declared outside the
-/// innermost `IF`. It replaces any variable of that name in the same scope.
-fn declare(name: &str, names: &mut Vec<String>, outer_count: usize) -> SqlResult<()> {
+/// innermost `IF`. Any variable of that name in the same scope is renamed to `unused`.
+fn declare(name: &str, names: &mut Vec<String>, outer_count: usize, unused: &str) -> SqlResult<()> {
     match names.iter().position(|known| known == name) {
         // The new value would be lost at `END IF`, although the statement looks like an assignment.
         Some(at) if at < outer_count => {
             let message = format!("variable \"{name}\" is already declared outside this IF");
             return Err(SqlError::new(SqlState::DuplicateObject, message));
         }
-        Some(at) => names[at] = unused_name(at + 1),
+        Some(at) => unused.clone_into(&mut names[at]),
         None => {}
     }
     names.push(name.to_owned());
@@ -510,8 +557,6 @@ pub(super) fn unnamed_expressions(query: &Query, width: usize) -> Vec<(u16, usiz
             _ => return Vec::new(),
         }
     };
-    let is_star = |item: &SelectItem| !matches!(item, SelectItem::Expr { .. });
-    let stars = items.iter().position(is_star).zip(items.iter().rposition(is_star));
     let is_unnamed = |item: &SelectItem| match item {
         SelectItem::Expr { expr, alias: None } => !matches!(
             expr.without_parens(),
@@ -519,13 +564,24 @@ pub(super) fn unnamed_expressions(query: &Query, width: usize) -> Vec<(u16, usiz
         ),
         _ => false,
     };
-    let positions = (0..items.len()).filter(|at| is_unnamed(&items[*at]));
-    let locate = |(number, at): (u16, usize)| match stars {
-        Some((_, last)) if at > last => Some((number, (width + at).checked_sub(items.len())?)),
+    let numbered = (1..=u16::MAX).zip(output_positions(items, width, is_unnamed));
+    numbered.filter_map(|(number, at)| Some((number, at?))).collect()
+}
+
+/// Returns the position, among the `width` columns of a select list, of each of its `items` that
+/// `is_wanted`. The position of an item between two stars is unknown, and is `None`.
+fn output_positions(
+    items: &[SelectItem],
+    width: usize,
+    is_wanted: impl Fn(&SelectItem) -> bool,
+) -> impl Iterator<Item = Option<usize>> {
+    let is_star = |item: &SelectItem| !matches!(item, SelectItem::Expr { .. });
+    let stars = items.iter().position(is_star).zip(items.iter().rposition(is_star));
+    (0..items.len()).filter(move |at| is_wanted(&items[*at])).map(move |at| match stars {
+        Some((_, last)) if at > last => (width + at).checked_sub(items.len()),
         Some((first, _)) if at > first => None,
-        _ => Some((number, at)),
-    };
-    (1..=u16::MAX).zip(positions).filter_map(locate).collect()
+        _ => Some(at),
+    })
 }
 
 /// Lets `col_1` and so on refer to the [unnamed `expressions`](unnamed_expressions) of the subquery
