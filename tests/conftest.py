@@ -44,6 +44,12 @@ def pytest_addoption(parser):
         metavar="EXECUTABLE",
         help="the previous release for test_upgrade.py, instead of an upgrade to the trial format",
     )
+    add(
+        "--upgrade-plugin",
+        type=pathlib.Path,
+        metavar="LIBRARY",
+        help="libbilling.so for test_upgrade.py, as built with the SDK of the previous release",
+    )
     add("--memory-mib", type=int, default=256, help="server memory limit in the memory tests")
     add("--soak-seconds", type=int, default=30, help="duration of the faults in test_combined.py")
     add("--screenshots", metavar="DIRECTORY", help="save screenshots of the web page")

@@ -8,8 +8,9 @@ test proceeds only when buckets have moved and every workload has committed, so 
 pass without load.
 
 With `--upgrade-from`, the test upgrades that executable to $BASALT. Otherwise it upgrades $BASALT,
-which must then be the server that `cargo test` builds, to the trial format. `basalt-jepsen` must be
-in the directory of $BASALT. `pytest -s` prints the progress.
+which must then be the server that `cargo test` builds, to the trial format. With
+`--upgrade-plugin`, both releases load that build of the plugin. `basalt-jepsen` must be in the
+directory of $BASALT. `pytest -s` prints the progress.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ import itertools
 import json
 import pathlib
 import random
+import shutil
 import time
 
 import psycopg
@@ -213,8 +215,10 @@ def switch_releases(cluster, releases, upgraded):
             cluster.command("upgrade", "finalize")
 
 
-def test_upgrade_with_a_rollback_loses_nothing(releases, tmp_path):
+def test_upgrade_with_a_rollback_loses_nothing(releases, tmp_path, pytestconfig):
     install_billing(tmp_path / "share")
+    if library := pytestconfig.getoption("upgrade_plugin"):
+        shutil.copy(library, tmp_path / "share/billing/0.1.0/libbilling.so")
     cluster = Cluster(6, 3, data_centers=3)
     for node in cluster.nodes:
         releases[0].install(node)
