@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
     UserId,
@@ -363,6 +364,12 @@ pub trait Engine: StatementEngine + Authenticator {
     /// Adds a client's statement to the statistics, and logs it if it turns out to be slow.
     fn record_statement(&self, statement: crate::FinishedStatement<'_>) {
         let _ = statement;
+    }
+
+    /// Returns the format of the cluster, which is older than the current one until an upgrade is
+    /// finalized.
+    fn cluster_format(&self) -> FormatVersion {
+        FormatVersion::CURRENT
     }
 
     /// Returns the cluster's value of `log_min_duration_statement`, if it has one.

@@ -13,6 +13,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::BackendState;
 use basalt_expr::SessionValues;
@@ -98,6 +99,7 @@ impl<E: Engine> Session<E> {
         let superuser = credentials.superuser;
         let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
         settings.set_ctype(database.ctype);
+        settings.set_cluster_format(engine.cluster_format());
         if let Some(instance) = client.sessions.limits.instance {
             settings.set_instance(instance);
         }
@@ -486,6 +488,10 @@ impl<E: Engine> Session<E> {
     /// Checks that the transaction block and the [runner](runner::check) allow a statement.
     pub(super) fn check_statement(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
+        // The upgrade may have been finalized since the session began.
+        if self.settings.borrow().cluster_format() < FormatVersion::CURRENT {
+            self.settings.borrow_mut().set_cluster_format(self.engine.cluster_format());
+        }
         let runs_routines = prepared.procedural.is_some() || matches!(prepared.plan, Plan::Call(_));
         if runs_routines || runner::reads_session_views(prepared) {
             self.context.routines.portals.replace(self.portals.rows());

@@ -18,6 +18,7 @@ mod changes;
 mod custom;
 mod definitions;
 mod effective;
+mod format3;
 mod ignored;
 mod memory_limit;
 mod modes;
@@ -34,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::MEMORY_LIMIT_SETTING;
 use basalt_cluster::homes::REPLICASETS_SETTING;
@@ -123,6 +125,8 @@ pub struct Settings {
     ctype: Ctype,
     /// The limits of the instance, or `None` outside a client's session.
     instance: Option<InstanceSettings>,
+    /// The format of the cluster, whose instances must all accept the values.
+    cluster_format: FormatVersion,
     /// Whether the session has applied its startup settings.
     has_started: bool,
     /// Whether the current transaction has run a query, which fixes its isolation level.
@@ -255,6 +259,7 @@ impl Settings {
             is_hot_standby: false,
             ctype: Ctype::default(),
             instance: None,
+            cluster_format: FormatVersion::CURRENT,
             has_started: false,
             has_queried: false,
             has_savepoint: false,
@@ -362,6 +367,7 @@ impl Settings {
     /// and returns the canonical value to store.
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
         let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
+        self.check_format(SETTINGS[at].name, &value)?;
         let is_allowed =
             || value == NO_ROLE || value == self.user || Some(&value) == self.allowed_role.as_ref();
         if SETTINGS[at].name == "role" && !is_allowed() {

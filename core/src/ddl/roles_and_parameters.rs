@@ -194,6 +194,7 @@ impl Translator<'_> {
     fn setting(&self, name: &str, value: &SetValue) -> SqlResult<(String, Option<String>)> {
         let mut session = Settings::new(&LoginInfo { user: PUBLIC_NAME, superuser: false });
         session.set_superuser(self.ring.catalog.is_superuser(self.context.user));
+        session.set_cluster_format(self.ring.format());
         let name = name.to_lowercase();
         session.check_privilege(&name)?;
         let SetValue::Values(values) = value else {

@@ -33,6 +33,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     CatalogVersion, ConnId, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId,
     TransactionId, UserId,
@@ -577,6 +578,10 @@ impl Engine for InstanceEngine {
 
     fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {
         self.instance.borrow_mut().monitor.statements.record(statement);
+    }
+
+    fn cluster_format(&self) -> FormatVersion {
+        self.instance.borrow().replicas.cluster_format()
     }
 
     fn log_threshold(&self) -> Option<basalt_session::settings::ClusterLogThreshold> {

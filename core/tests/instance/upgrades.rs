@@ -180,7 +180,7 @@ fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
     let schema = "create table t (id int primary key, v int); create domain d int;
                   create function f(int) returns int immutable return $1; create index on t (f(id));
                   create view w as select id from t";
-    world.expect(0, CONN, &[(schema, "CREATE VIEW")]);
+    world.expect(0, CONN, &[(schema, "CREATE VIEW"), ("set transaction_timeout = 0", "SET")]);
     let statements = [
         ("select json_array(1), '1' is json", "SELECT 1"),
         ("select * from json_table('1', '$' columns (a int))", "SELECT 1"),
@@ -202,6 +202,11 @@ fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
         ("do $$ begin let a = (select 1); end $$", "DO"),
         ("create procedure p() as $$ delete from t $$", "CREATE PROCEDURE"),
         ("create or replace function f(int) returns int immutable return -$1", "CREATE FUNCTION"),
+        ("create function g() returns int set transaction_timeout = 0 return 1", "CREATE FUNCTION"),
+        ("alter database basalt set transaction_timeout = '1h'", "ALTER DATABASE"),
+        ("select set_config('transaction_timeout', '1h', true)", "SELECT 1"),
+        ("set transaction_timeout = '1h'", "SET"),
+        ("set standard_conforming_strings = off", "SET"),
     ];
     world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "basalt upgrade finalize")));
     finalize(&mut world).unwrap();

@@ -37,6 +37,7 @@ pub fn check_routine(
         // No role can be assumed with these settings.
         let mut settings = Settings::new(&LoginInfo { user: "", superuser: false });
         settings.set_superuser(context.superuser);
+        settings.set_cluster_format(context.settings.borrow().cluster_format());
         settings.enter_routine(def, context.superuser)?;
         let own = settings.expanded_search_path(&context.values.current_user, None);
         context.search_path = [&own[..], &context.search_path].concat().into();
