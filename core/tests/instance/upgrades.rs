@@ -241,6 +241,32 @@ fn index_is_resolved_as_in_release_0_2_until_the_upgrade_is_finalized() {
     assert!(!rewrites(&mut world));
 }
 
+/// A ring leader of release 0.2 would otherwise get another result, and fail every attempt.
+#[test]
+fn names_and_comments_are_those_of_release_0_2_until_the_upgrade_is_finalized() {
+    let mut world = World::new();
+    world.add_with(|config| config.formats.newest = FormatVersion(3));
+    world.run(Duration::from_secs(1));
+    restart_with(&mut world, 0, FormatRange::RELEASE);
+    world.connect(0, CONN);
+    let changes = "begin; create extension pgcrypto;
+        create table t (id int primary key, v int unique, w int unique deferrable);
+        alter table t drop constraint t_v_key, add unique (v),
+            drop constraint t_w_key, add unique (w) deferrable";
+    let names = "select string_agg(indexname, ' ' order by indexname) || '.' from pg_indexes
+        where tablename = 't'";
+    let comment = "select obj_description(oid) from pg_extension where extname = 'pgcrypto'";
+    let check = |world: &mut World, expected_names, expected_comment| {
+        let results = [(names, expected_names), (comment, expected_comment)];
+        world.expect(0, CONN, &[(changes, "ALTER TABLE")]);
+        world.expect(0, CONN, &results);
+        world.expect(0, CONN, &[("rollback", "ROLLBACK")]);
+    };
+    check(&mut world, "t_v_key1 t_w_key1.", "hashes, HMACs and random bytes");
+    finalize(&mut world).unwrap();
+    check(&mut world, "t_v_key t_w_key.", "hashes, ciphers and random bytes");
+}
+
 #[test]
 fn unknown_request_gets_an_error() {
     let mut world = three_instances();
