@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::body;
 use crate::engine::plugins;
-use crate::message::{ExecutionMode, ForwardedRequest, RequestKind};
+use crate::message::{ExecutionMode, ForwardedRequest, RequestKind, format3};
 use crate::query::forward;
 use crate::query::state::delegation::StatementKey;
 use crate::query::statement::side_effects::SideEffects;
@@ -195,7 +195,8 @@ pub(super) fn accept_error(
     call: &Call<'_>,
     error: SqlError,
 ) -> SqlResult<Option<RoutedResult>> {
-    if error.is_bucket_not_owned() || error.is_other_release() {
+    let format = instance.borrow().replicas.cluster_format();
+    if error.is_bucket_not_owned() || format3::is_planned_differently(&error, format) {
         basalt_runtime::sometimes!("routine: a routed call returns to its sender");
         if let Some(key) = delegation_key(call) {
             let state = &mut *instance.borrow_mut();

@@ -64,7 +64,9 @@ pub(super) async fn read(
                 Err(error) => Err(error),
             }
         }
-        response => outcome_without_rows(call, &SideEffects::default(), group, false, response),
+        response => {
+            outcome_without_rows(instance, call, &SideEffects::default(), group, false, response)
+        }
     };
     rows.restart();
     match next {

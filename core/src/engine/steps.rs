@@ -22,7 +22,7 @@ use crate::ddl;
 use crate::deadline::LeaderDeadline;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
-use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
+use crate::message::{ForwardedRequest, RequestKind, ResponseKind, format3};
 use crate::query::distributed::coordinator;
 use crate::query::forward::forwarded_rows::Inbox;
 use crate::query::local::attempt::StatementResult;
@@ -345,7 +345,8 @@ impl<'a> Dispatcher<'a> {
             return self.receive_rows(group, response, encoding, rows).await;
         }
         rows.restart();
-        outcome_without_rows(call, statement.side_effects, group, commits, response).map(Continue)
+        outcome_without_rows(instance, call, statement.side_effects, group, commits, response)
+            .map(Continue)
     }
 
     async fn receive_rows(
@@ -401,6 +402,7 @@ impl<'a> Dispatcher<'a> {
 /// Returns the reason for another step after a `response` of `group` that has no rows, or the
 /// statement's error. `None` stands for an interrupted wait. See [`Attempts::commits`].
 pub(super) fn outcome_without_rows(
+    instance: &InstanceHandle,
     call: &Call<'_>,
     effects: &SideEffects,
     group: GroupId,
@@ -426,7 +428,8 @@ pub(super) fn outcome_without_rows(
         RpcOutcome::Unknown => return Ok(NoResponse(group)),
         _ => return Ok(NotLeader(group)),
     };
-    if error.is_bucket_not_owned() || error.is_other_release() {
+    let format = instance.borrow().replicas.cluster_format();
+    if error.is_bucket_not_owned() || format3::is_planned_differently(&error, format) {
         return Ok(NeedsCoordinator);
     }
     if error.state == SqlState::QueryCanceled {

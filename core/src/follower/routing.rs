@@ -27,7 +27,7 @@ use super::message::QuerySnapshot;
 use super::state::FollowerState;
 use super::state::selection::nearest_replicas;
 use crate::env::Env;
-use crate::message::{RequestKind, ResponseKind};
+use crate::message::{RequestKind, ResponseKind, format3};
 use crate::query::forward;
 use crate::query::forward::forwarded_rows::Inbox;
 use crate::query::local::on_follower;
@@ -433,9 +433,14 @@ impl<'a> FollowerRouter<'a> {
         let pending = std::pin::pin!(unless_interrupted(call.interrupt, pending));
         let response = inbox.receive_until(pending, call.interrupt, rows).await?;
         call.interrupt.check()?;
+        let format = instance.borrow().replicas.cluster_format();
         match response.flatten() {
             None => Ok(None),
-            Some(ResponseKind::Failed(error)) if error.is_other_release() => Ok(None),
+            Some(ResponseKind::Failed(error))
+                if format3::is_planned_differently(&error, format) =>
+            {
+                Ok(None)
+            }
             Some(ResponseKind::Failed(error)) => Err(error),
             Some(ResponseKind::Rows { tag, count, rows: found, details, .. }) => {
                 match read_result(instance, found, inbox.encoding, call.interrupt, rows).await {

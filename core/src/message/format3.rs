@@ -1,6 +1,7 @@
 //! The restrictions on a [`ForwardedRequest`] and its response while a cluster may have instances
 //! of release 0.2.
 
+use basalt_base::SqlError;
 use basalt_base::codec::FormatVersion;
 use basalt_plan::Prepared;
 use basalt_types::SqlType;
@@ -34,4 +35,20 @@ pub fn result_types(prepared: &Prepared, format: FormatVersion) -> Vec<SqlType> 
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns the error for a forwarded statement whose plan does not use the definitions that its
+/// sender's does, in a cluster in `format`.
+///
+/// Release 0.2 lists other definitions for some statements even if the catalog is the same.
+/// Planning them again would not help, so their sender must coordinate them itself.
+pub fn different_definitions(format: FormatVersion) -> SqlError {
+    if format < WITHOUT_RELEASE_0_2 { SqlError::other_release() } else { SqlError::table_changed() }
+}
+
+/// Returns whether the `error` of a forwarded statement in a cluster in `format` may mean that
+/// another release has planned it differently. Release 0.2 reports
+/// [different definitions](different_definitions) as a changed table.
+pub fn is_planned_differently(error: &SqlError, format: FormatVersion) -> bool {
+    error.is_other_release() || format < WITHOUT_RELEASE_0_2 && error.is_table_changed()
 }

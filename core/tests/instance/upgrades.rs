@@ -308,6 +308,54 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
     }
 }
 
+/// Release 0.2 lists other definitions for some statements, such as those with a whole row.
+#[test]
+fn sender_coordinates_a_statement_with_other_definitions_until_the_upgrade_is_finalized() {
+    for leader_is_old in [false, true] {
+        let mut world = World::new();
+        for _ in 0..2 {
+            world.add_with(|config| {
+                config.formats = FormatRange::PREVIOUS_RELEASE;
+                // The table stays in a home on the first replica set.
+                config.parameters.clear();
+            });
+            world.run(Duration::from_secs(1));
+        }
+        world.connect(0, CONN);
+        let setup = "create table t (id int primary key, v int); insert into t values (1, 4242)";
+        world.expect(0, CONN, &[(setup, "INSERT 0 1")]);
+        world.run(Duration::from_secs(5));
+        world.connect(1, CONN);
+        world.nodes[1].delay_requests_to = Some(0);
+        world.query(1, CONN, "select v from t where id = 1");
+        // Every forwarded attempt is refused, as it would be by a leader of the other release.
+        let mut refusals = 0;
+        for _ in 0..50 {
+            world.run(Duration::from_millis(10));
+            for (at, mut event) in std::mem::take(&mut world.delayed) {
+                let mut receiver = at;
+                if let Event::Peer { from, msg } = &mut event
+                    && let Some(Body::Request(request)) = msg.items.last_mut()
+                    && let RequestKind::Execute(forwarded) = &mut request.kind
+                {
+                    refusals += 1;
+                    let template = forwarded.statement_mut().template.as_mut().unwrap();
+                    std::sync::Arc::make_mut(template).definitions.clear();
+                    if leader_is_old {
+                        let kind = ResponseKind::Failed(basalt_base::SqlError::table_changed());
+                        let response = basalt_core::message::Response { id: request.id, kind };
+                        *msg = Msg::new(msg.cluster, Body::Response(response));
+                        (*from, receiver) = (PeerAddr::new("i1:3301"), 1);
+                    }
+                }
+                world.push(receiver, 0, NodeInput::Event(Box::new(event)));
+            }
+        }
+        assert!(world.received(1, CONN, "4242"), "{:?}", world.response(1, CONN));
+        assert_eq!(refusals, 1);
+    }
+}
+
 /// Release 0.2 fails a batch without its templates.
 #[test]
 fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {

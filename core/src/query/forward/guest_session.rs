@@ -8,6 +8,7 @@
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Budget;
 use basalt_expr::{SessionUse, SessionValues};
@@ -21,7 +22,9 @@ use basalt_types::{Datum, SqlType};
 
 use crate::errors::starting;
 use crate::memory::state::budgets::Budgets;
-use crate::message::{ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate};
+use crate::message::{
+    ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate, format3,
+};
 use crate::query::planning::{needs_routine_context, prepare_long, specialize};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
@@ -197,7 +200,7 @@ async fn plan(
         Some(planned) => planned,
         None => boxed(|| prepare_long(instance, &context, sql, types, interrupt)).await,
     };
-    let prepared = check_plan(planned, template)?;
+    let prepared = check_plan(planned, template, instance.borrow().replicas.cluster_format())?;
     if let Some(place) = instance.borrow_mut().rpc.received_templates.resolved(forwarded)
         && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Session(_))
     {
@@ -354,6 +357,7 @@ fn enter_execution(
 fn check_plan(
     planned: SqlResult<Arc<Prepared>>,
     template: &StatementTemplate,
+    format: FormatVersion,
 ) -> SqlResult<Arc<Prepared>> {
     match planned {
         Ok(prepared) if prepared.access.relations.definitions == template.definitions => {
@@ -366,7 +370,7 @@ fn check_plan(
         },
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");
-            Err(SqlError::table_changed())
+            Err(format3::different_definitions(format))
         }
     }
 }

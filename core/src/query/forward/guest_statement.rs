@@ -70,7 +70,8 @@ pub async fn run(
 ) -> ResponseKind {
     if resolved.prepared.procedural.is_some() {
         // The sender would not have forwarded a statement that it knew to run user code.
-        return ResponseKind::Failed(SqlError::table_changed());
+        let format = instance.borrow().replicas.cluster_format();
+        return ResponseKind::Failed(format3::different_definitions(format));
     }
     finish(instance, start(instance, forwarded, id, resolved, interrupt), interrupt).await
 }
