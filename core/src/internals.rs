@@ -30,6 +30,19 @@ impl Instance {
     }
 }
 
+/// The values that a message or a file contains as a frame of their own.
+pub mod payloads {
+    pub use crate::backup_service::copy::CopyTask;
+    pub use crate::backup_service::live_copy::Progress as LiveCopyProgress;
+    pub use crate::backup_service::producer::Cursor as BackupCursor;
+    pub use crate::backup_service::share::ShareTask;
+    pub use crate::backup_service::shared_statement::WriteVolume;
+    pub use crate::call::in_block::{BlockRequest, BlockResponse};
+    pub use crate::call::routed_statement::RoutedResult;
+    pub use crate::engine::batch::{BatchResponse, VotedShare};
+    pub use crate::feed::span::Survey;
+}
+
 pub mod security {
     pub mod state {
         pub use crate::security::state::*;

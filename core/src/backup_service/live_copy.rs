@@ -43,7 +43,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The contents of the progress row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Progress {
+pub struct Progress {
     /// The cursor of the last boundary that the tables have reached, if any.
     cursor: Option<Bytes>,
     /// The batches that a worker of release 0.2 has left in the progress table, if any.

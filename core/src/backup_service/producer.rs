@@ -48,7 +48,7 @@ const FILL_TIME: Duration = Duration::from_secs(1);
 
 /// Everything that is needed to continue a stream on any instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Cursor {
+pub struct Cursor {
     /// The end of the last group that was sent completely.
     stamp: Timestamp,
     /// The fingerprint of the catalog that the consumer has, or `None` if it has none.

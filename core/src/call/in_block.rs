@@ -51,7 +51,7 @@ use crate::txn::history::needs_several_entries;
 const SINCE: FormatVersion = FormatVersion(4);
 
 /// The parts of the request besides the statement.
-struct BlockRequest {
+pub struct BlockRequest {
     /// The arguments of a `CALL`.
     arguments: Vec<Datum>,
     /// The catalog version that the leader must have, or `None` at READ COMMITTED.
@@ -63,7 +63,7 @@ struct BlockRequest {
 wire_struct!(BlockRequest { arguments, catalog, unlocked_sequences });
 
 /// The response of a leader that has started the statement.
-struct BlockResponse {
+pub struct BlockResponse {
     result: RoutedResult,
     progress: DelegatedProgress,
     /// The keys of the definitions that the statement has used, if it is serializable.

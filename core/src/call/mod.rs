@@ -10,7 +10,7 @@
 pub mod body;
 pub mod in_block;
 pub mod routed;
-mod routed_statement;
+pub mod routed_statement;
 mod work;
 
 use basalt_base::{SqlError, SqlResult, SqlState};

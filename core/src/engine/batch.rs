@@ -71,16 +71,16 @@ const PARAMETER_BYTES_MAX: usize = 1 << 20;
 
 /// A leader's response to its share of a batch.
 #[derive(Default)]
-pub(super) struct BatchResponse {
+pub struct BatchResponse {
     /// The results of the executions that have succeeded, in order.
-    pub results: Vec<ExecutionResult>,
+    pub(super) results: Vec<ExecutionResult>,
     /// The final error of the next execution, or `None` if there is none or it must run on its own.
     error: Option<SqlError>,
     sequences: SessionSequences,
 }
 
 /// A leader's response to a share with a prepare, all of whose executions have succeeded.
-pub(super) struct VotedShare {
+pub struct VotedShare {
     pub response: BatchResponse,
     /// The encoded response to the prepare. It is `None` in the copy that is logged.
     pub vote: Option<Bytes>,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `samples.txt` | a codec and a frame in hexadecimal, which must be encoded to the same bytes |
 //! | `tags.txt` | a codec, the bytes before an enum's tag, and all tags that the format has there |
-//! | `builtins.txt` | the OID and name of a type or function, which stored expressions refer to |
+//! | `builtins.txt` | the OID and name of a type, function or extension, which definitions use |
 //!
 //! A failure means that a change would break a rolling upgrade. Do not edit the files of a release:
 //! mark the new field or variant with `#[since(n)]` instead. The files of a format that no release
@@ -16,18 +16,20 @@ use std::collections::BTreeSet;
 use std::panic::Location;
 use std::path::PathBuf;
 
-use basalt_core::backup::protocol;
+use basalt_core::backup::{protocol, tasks};
 use basalt_core::base::codec::{CodecError, CodecResult};
 use basalt_core::base::format::{self, FormatVersion, probe};
 use basalt_core::base::{CatalogVersion, Wire};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::expr::{Expr, aggregate, function};
+use basalt_core::internals::payloads;
 use basalt_core::plan::fragment::EncodedFragment;
 use basalt_core::shard::ShardSnapshotState;
 use basalt_core::shard::feed::FeedRecord;
 use basalt_core::shard::schema_change::SchemaChange;
 use basalt_core::shard::txn::ShardEntry;
 use basalt_core::types::SqlType;
+use basalt_core::types::extension::Extension;
 use basalt_core::{Msg, StreamMessage};
 use bytes::Bytes;
 
@@ -63,6 +65,20 @@ const CODECS: &[Codec] = &[
     framed::<protocol::Batch>("backup-batch"),
     Codec { name: "message", round_trip: round_trip_message },
     Codec { name: "fragment", round_trip: decode_fragment },
+    // The frames above contain these as plain bytes.
+    framed::<payloads::BatchResponse>("batch-response"),
+    framed::<payloads::VotedShare>("batch-vote"),
+    framed::<payloads::RoutedResult>("routed-result"),
+    framed::<payloads::BlockRequest>("block-request"),
+    framed::<payloads::BlockResponse>("block-response"),
+    framed::<payloads::Survey>("feed-survey"),
+    framed::<payloads::BackupCursor>("backup-cursor"),
+    framed::<payloads::CopyTask>("copy-task"),
+    framed::<payloads::ShareTask>("share-task"),
+    framed::<payloads::WriteVolume>("write-volume"),
+    framed::<payloads::LiveCopyProgress>("live-copy-progress"),
+    framed::<tasks::Task>("backup-task"),
+    framed::<tasks::Outcome>("backup-outcome"),
 ];
 
 fn round_trip_message(bytes: Bytes) -> CodecResult<Bytes> {
@@ -106,7 +122,10 @@ fn builtins() -> BTreeSet<String> {
     let functions = functions.map(|f| format!("function {} {}", f.oid, f.name));
     let aggregates =
         aggregate::AGGREGATES.iter().map(|a| format!("aggregate {} {}", a.oid, a.name));
-    types.chain(functions).chain(aggregates).collect()
+    // A ring leader of the previous release must store the same comment for `CREATE EXTENSION`.
+    let extensions = Extension::ALL
+        .map(|e| format!("extension {} {} {}", e.first_oid(), e.name(), e.description()));
+    types.chain(functions).chain(aggregates).chain(extensions).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
