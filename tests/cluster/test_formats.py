@@ -45,6 +45,25 @@ QUERIES = [
     "SELECT set_config('role', 'auditor', true)",
     "SELECT name FROM account",
 ]
+# The queries on the objects of formats_4.sql, which the files of earlier formats lack.
+FORMAT_4_QUERIES = [
+    "SELECT set_config('enable_seqscan', 'off', true)",
+    "SELECT s::text FROM lab.sample s WHERE id = 7 AND xmin IS NOT NULL",
+    "SELECT id FROM lab.sample WHERE path = 'top.n7.leaf'",
+    "SELECT id FROM lab.sample WHERE path <@ 'top.n7'",
+    "SELECT id FROM lab.sample WHERE open = '[01:07,23:00)'",
+    "SELECT id FROM lab.sample WHERE span && '[7,8)'",
+    "SELECT id FROM lab.sample WHERE network >> '10.7.1.1'",
+    "SELECT id FROM lab.sample WHERE tags @@ '7&8'",
+    "SELECT id FROM lab.sample ORDER BY embedding <-> '[7,-7]' LIMIT 3",
+    "SELECT count(path) FROM lab.sample WHERE digit = 7",
+    "SELECT id FROM lab.sample WHERE lab.distance(id, 100) = 7",
+    "SELECT (3 OPERATOR(lab.<->) 5, (1, 'p')::pair::text, to_tsvector('lab.plain', 'Cafés'))::text",
+    "SELECT object FROM lab.modern",
+    "SELECT (count(*), min(note))::text FROM lab.loaded",
+    "SELECT o FROM pg_class, unnest(reloptions) o WHERE relname = 'sample' AND o !~ '^tier'",
+    "SELECT indexdef FROM pg_indexes WHERE schemaname = 'lab'",
+]
 HISTORY_QUERIES = [
     "SELECT b::text FROM shop.booking b",
     "SELECT (tableoid::regclass, item)::text FROM shop.stock WHERE item IN (0, 2, 3)",
@@ -74,7 +93,8 @@ def answers(node):
             key = value(db, f"SELECT quote_literal({name}) FROM every_type WHERE id = 7")
             query = f"SELECT id FROM every_type_cold WHERE {name} = {key}::{kind}"
             found[name] = sorted(number for (number,) in db.execute(query))
-        for query in QUERIES:
+        has_format_4 = value(db, "SELECT to_regnamespace('lab') IS NOT NULL")
+        for query in FORMAT_4_QUERIES + QUERIES if has_format_4 else QUERIES:
             found[query] = sorted(str(result) for (result,) in db.execute(query))
     return found
 
@@ -84,6 +104,11 @@ def history_answers(node):
     with connect(node) as db, psycopg.connect(node.url(), dbname="annex") as annex:
         found = {query: sorted(text for (text,) in db.execute(query)) for query in HISTORY_QUERIES}
         return found | {"annex": rows(annex, "note")} | answers(node)
+
+
+def run_scripts(node, *names):
+    for name in names:
+        node.admin(pathlib.Path(__file__).with_name(name).read_text())
 
 
 def format_directory(node):
@@ -101,9 +126,9 @@ def record_history(scratch):
     backup = ["backup", "--incremental", "--to", scratch / "history", *sockets(cluster)]
     with cluster:
         make_superuser(cluster)
-        node.admin(pathlib.Path(__file__).with_name("formats.sql").read_text())
+        run_scripts(node, "formats.sql")
         basalt(*backup)
-        node.admin(pathlib.Path(__file__).with_name("formats_history.sql").read_text())
+        run_scripts(node, "formats_history.sql", "formats_4.sql")
         with psycopg.connect(node.url(), dbname="annex") as annex:
             annex.execute("CREATE TABLE note AS SELECT 'elsewhere' AS text")
         basalt(*backup)
@@ -146,15 +171,16 @@ def record(scratch):
         cluster.wait_balanced()
         make_superuser(cluster)
         first = cluster.live()
-        first.admin(pathlib.Path(__file__).with_name("formats.sql").read_text())
+        run_scripts(first, "formats.sql", "formats_4.sql")
         with connect(first) as db:
-            # Write enough for a flush and a snapshot, and then leave a change in the WAL.
+            # Write enough for a flush, take a snapshot, and then leave a change in the WAL.
             db.execute("CREATE TABLE filler (id int PRIMARY KEY, note text) USING vinyl")
             for start in range(0, 500, 20):
                 db.execute(
                     "INSERT INTO filler SELECT g, repeat('x', 100000) "
                     f"FROM generate_series({start}, {start + 19}) g"
                 )
+            db.execute("CHECKPOINT")
             db.execute("UPDATE filler SET note = 'short'")
             db.execute("UPDATE account SET balance = balance + 100 WHERE number > 18")
         basalt("backup", "--to", scratch / "backup", *sockets(cluster))
