@@ -212,14 +212,49 @@ impl Generator<'_> {
             "," if !is_last => "cross join",
             kind => kind,
         };
-        let before = self.scopes.last().map_or(0, |scope| scope.sources.len());
+        let sources = &mut self.scopes.last_mut().expect("a join has a scope").sources;
+        // The next item could make the unqualified names of merged columns ambiguous.
+        let merged = sources.pop_if(|item| item.alias.is_empty()).map(|item| item.columns);
+        let before = sources.len();
         let source =
             self.add_source(depth, matches!(kind, "join" | "left join" | "cross join" | ","));
-        let condition = match kind {
-            "cross join" | "," => Tree::empty(),
-            _ => tree![" on ", self.join_condition(before, kind == "full join")],
+        let (prefix, condition) = match kind {
+            "cross join" | "," => ("", Tree::empty()),
+            _ => self.join_by_name(&merged.unwrap_or_default()).unwrap_or_else(|| {
+                ("", tree![" on ", self.join_condition(before, kind == "full join")])
+            }),
         };
-        tree![if kind == "," { "" } else { " " }, kind, " ", source, condition]
+        tree![if kind == "," { "" } else { " " }, prefix, kind, " ", source, condition]
+    }
+
+    /// Sometimes joins the last `FROM` item by the names of its columns, and adds the merged
+    /// columns to the scope as an item without an alias. `merged` has those of the previous join.
+    /// Returns the text before the join, which is `NATURAL` or empty, and the text after it.
+    fn join_by_name(&mut self, merged: &[Column]) -> Option<(&'static str, Tree)> {
+        let name = |column: &Column| column.text.rsplit('.').next().unwrap_or_default().to_owned();
+        let sources = &mut self.scopes.last_mut()?.sources;
+        let (last, earlier) = sources.split_last()?;
+        let inputs = earlier.iter().flat_map(|source| &source.columns);
+        let inputs = inputs.filter(|input| merged.iter().all(|column| column.text != name(input)));
+        let (mut columns, mut is_natural) = (Vec::new(), self.rng.percent(30));
+        for right in &last.columns {
+            let namesakes = inputs.clone().chain(merged).filter(|left| name(left) == name(right));
+            match namesakes.collect::<Vec<_>>()[..] {
+                [] => {}
+                [left] if left.ty == right.ty && types::is_ordered(left.ty) => {
+                    columns.push(Column { text: name(right), ty: right.ty });
+                }
+                _ => is_natural = false,
+            }
+        }
+        if columns.is_empty() || !self.rng.percent(40) {
+            return None;
+        } else if !is_natural {
+            columns.truncate(self.rng.between(1, 2));
+        }
+        let using = format!(" using ({})", columns.iter().map(name).collect::<Vec<_>>().join(", "));
+        sources.push(Source { columns, has_whole_row: false, ..source("", &[], false) });
+        Some(if is_natural { ("natural ", Tree::empty()) } else { ("", using.into()) })
     }
 
     /// Generates a condition that joins the first `before` items of the `FROM` clause with the

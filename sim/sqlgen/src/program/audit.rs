@@ -58,7 +58,8 @@ const PORTABLE: [&str; 13] = [
 ];
 
 /// The queries for definitions and access control lists, which Basalt formats in its own way.
-const BASALT_ONLY: [&str; 5] = [
+const BASALT_ONLY: [&str; 6] = [
+    "select tablename, policyname, qual from pg_policies where starts_with(schemaname, 'app_')",
     "select c.relname, c.relacl::text, case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
      when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end as definition from {relations}",
     "select c.relname, a.attname, a.attacl::text, pg_get_expr(d.adbin, d.adrelid) \

@@ -60,9 +60,10 @@ pub fn generate(rng: SeededRng, length: usize, omitted: &BTreeSet<Kind>) -> Prog
 pub fn tables(seed: u64) -> Vec<Table> {
     use Kind::*;
     #[rustfmt::skip]
-    const KINDS: [Kind; 13] = [
+    const KINDS: [Kind; 16] = [
         Load, Distribution, GlobalTable, ColdTable, Keyless, ForeignKey, ReferentialAction,
         DeferredKey, CreateIndex, UniqueIndex, ExpressionIndex, PartialIndex, InvertedIndex,
+        TypedKey, NullsNotDistinct, CompositeReference,
     ];
     let omitted = Kind::ALL.iter().copied().filter(|kind| !KINDS.contains(kind)).collect();
     let mut builder = Builder::new(SeededRng::new(seed, 0), &omitted);

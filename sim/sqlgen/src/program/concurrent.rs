@@ -184,8 +184,8 @@ impl WorkloadBuilder<'_> {
         let table = table.expect("the ledger is not the only table").clone();
         let mut bindings = builder.bindings(&table).expect("a new table has further columns");
         let ledger = &builder.model.relations[0];
-        let is_part = |column: &&Column| column.is_key && column.name.starts_with("col");
-        let part = ledger.columns.iter().find(is_part).map_or("revision", |column| &column.name);
+        let part = ledger.part.as_ref().filter(|part| part.ty == "int4" && !part.is_distinct);
+        let part = part.map_or("revision", |column| &column.name);
         let mut keys: Vec<usize> = (1..=self.accounts).collect();
         for name in ["A", "B", "C"] {
             bindings.push((name, keys.remove(builder.rng.below(keys.len())).to_string().into()));

@@ -1,7 +1,7 @@
 -- The ledger of `concurrent.rs`, and the statements that only concurrent clients run.
 --
--- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is its distribution
--- column, or else `revision`. The placeholders of `templates.rs` describe another table. The fact
+-- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is an integer
+-- distribution column or `revision`. The placeholders of `templates.rs` describe another table. The fact
 -- `current` means that the cluster has the newest format, and `tenant` that policies apply to the
 -- client. `search`, `versions` and `unique` hold if the ledger has search indexes, row versions or a
 -- unique column.

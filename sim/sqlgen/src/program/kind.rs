@@ -199,6 +199,7 @@ kinds! {
     Revoke "revoke" Access Anywhere 3 Safe "revoke ";
     DefaultPrivileges "default-privileges" Access Anywhere 1 Safe "alter default privileges ";
     AlterOwner "alter-owner" Access Anywhere 1 Safe " owner to ";
+    ChangeAccess "change-access" Access Part 1 Risky "alter policy ";
 
     SetRole "set-role" Session Alone 16 Safe "set role ";
     SetLocalRole "set-local-role" Session InBlock 6 Safe "set local role ";
@@ -235,8 +236,11 @@ kinds! {
     IsolationLevel "isolation-level" Feature Part 1 Safe "begin isolation level ";
     Distribution "distribution" Feature Part 1 Safe " distributed by (";
     GlobalTable "global-table" Feature Part 1 Safe " distributed globally";
+    TypedKey "typed-key" Feature Part 1 Safe "::text, primary key (";
+    NullsNotDistinct "nulls-not-distinct" Feature Part 1 Safe " nulls not distinct";
     Keyless "keyless" Feature Part 1 Safe "constraint keyless";
     Partitions "partitions" Feature Part 1 Safe " partition of ";
+    AttachedPartition "attached-partition" Feature Part 1 Safe " attach partition part";
     LargeTable "large-table" Feature Part 1 Safe "generate_series(1, 1100)";
     SecondClient "second-client" Feature Part 1 Safe "/* second client */";
     Bind "bind" Feature Part 1 Safe "/* bind */";
@@ -245,6 +249,7 @@ kinds! {
     ReadOnly "read-only" Feature Part 1 Safe ", read only";
     ColdTable "cold-table" Feature Part 1 Safe " using vinyl";
     ForeignKey "foreign-key" Feature Part 1 Safe " references ";
+    CompositeReference "composite-reference" Feature Part 1 Safe ", id) match ";
     SelfReference "self-reference" Feature Part 1 Safe "nullif(g / 2, 0)";
     ReferentialAction "referential-action" Feature Part 1 Safe " on delete cascade";
     DeferredKey "deferred-key" Feature Part 1 Safe " deferrable initially deferred";

@@ -26,7 +26,8 @@ pub struct Column {
     pub is_key: bool,
     /// Whether the column was declared with a domain.
     pub has_domain: bool,
-    /// The table that the column may reference.
+    /// The table that the column may reference: its [`Relation::part`] if `is_key` is set, and
+    /// otherwise its `id`.
     pub parent: Option<String>,
 }
 
@@ -83,6 +84,10 @@ pub struct Relation {
     /// Whether the table has ever had a column whose values come from a sequence.
     pub has_serial_column: bool,
     pub primary_key: PrimaryKey,
+    /// A column that is unique together with `id`, and that usually distributes the rows.
+    pub part: Option<Column>,
+    /// Whether the table may have a deferrable key, in which case `ON CONFLICT` needs a target.
+    pub has_deferrable_key: bool,
     /// Whether `id` has a unique constraint in addition to any primary key.
     pub has_unique_id: bool,
     /// Whether the table may have a unique key that does not include `id`.
@@ -106,6 +111,8 @@ impl Relation {
             properties: BTreeSet::new(),
             has_serial_column: false,
             primary_key: PrimaryKey::Missing,
+            part: None,
+            has_deferrable_key: false,
             has_unique_id: false,
             has_other_unique_key: false,
             has_foreign_key: false,
@@ -179,7 +186,7 @@ pub struct Object {
 pub struct Model {
     pub relations: Vec<Relation>,
     pub objects: Vec<Object>,
-    /// Whether a deferrable foreign key was ever created.
+    /// Whether a deferrable constraint was ever created.
     pub has_deferred_keys: bool,
     /// The number of names generated. A rollback restores it, so that later objects reuse the names
     /// of objects that were never committed.

@@ -13,6 +13,13 @@ use crate::types::{self, Type};
 const LOADED_ROWS_MAX: usize = 24;
 /// The sizes of large tables. The server changes its methods at up to 1,000 rows.
 const LARGE_SIZES: [usize; 3] = [70, 300, 1_100];
+/// The types of primary keys, each with a value that is distinct for each integer `g`.
+#[rustfmt::skip]
+pub(super) const KEY_TYPES: [(Type, &str); 9] = [
+    ("text", "'k' || g"), ("varchar", "'k' || g"), ("int8", "g + 100"), ("numeric", "g + 10.00"),
+    ("float8", "g + 10.25"), ("uuid", "md5(g::text)::uuid"), ("bytea", "sha224(g::text::bytea)"),
+    ("date", "date '2020-01-01' + g"), ("timestamptz", "to_timestamp(g)"),
+];
 
 impl Builder {
     /// Generates the statements of a `kind` of query or DML. Returns `None` if there is no suitable
@@ -195,18 +202,34 @@ impl Builder {
         };
         let values = Tree::Node(Role::Plain, table.columns[1..].iter().map(value).collect());
         let insert = format!("insert into {} ({}) select g", table.name, table.column_list());
-        let conflict = if kind == Kind::Refill { " on conflict do nothing" } else { "" };
+        let conflict = match kind {
+            Kind::Refill if table.has_deferrable_key => " on conflict (id) do nothing",
+            Kind::Refill => " on conflict do nothing",
+            _ => "",
+        };
         let from = format!(" from generate_series(1, {rows}) as g{conflict}");
         Statement::from_tree(kind, tree![insert, values, from])
     }
 
     /// Generates the value of `column` of `table` in the row whose key is `g`.
     fn loaded_value(&mut self, table: &Relation, column: &Column) -> String {
+        let distinct =
+            KEY_TYPES.iter().find(|key| key.0 == column.ty).map_or("g + 10", |key| key.1);
         match (&column.parent, column.ty) {
             (Some(parent), _) if *parent == table.name => "nullif(g / 2, 0)".to_owned(),
+            (Some(parent), _) if column.is_key => {
+                // The model lacks the ledger while a write is generated.
+                let found = self.model.relations.iter().find(|other| other.name == *parent);
+                let part = found.and_then(|other| other.part.as_ref());
+                let part = part.map_or(format!("null::{}", column.ty), |part| part.name.clone());
+                format!("(select {part} from {parent} where id >= g % 9 order by id limit 1)")
+            }
             (Some(parent), _) => format!("(select min(id) from {parent} where id >= g % 9)"),
-            (None, "int4" | "int8" | "numeric") if column.is_distinct => "g + 10".to_owned(),
-            (None, "text" | "varchar") if column.is_distinct => "'k' || g".to_owned(),
+            // One row has an ordinary value, so that lookups by the primary key can find it.
+            (None, ty) if column.is_distinct && column.is_key => {
+                format!("case g when 2 then {} else {distinct} end", self.literal(ty))
+            }
+            (None, _) if column.is_distinct => distinct.to_owned(),
             (None, ty) => {
                 let (first, second) = (self.literal(ty), self.literal(ty));
                 let last = if column.is_required || self.rng.percent(40) {

@@ -103,7 +103,7 @@ impl Builder {
         let repeatable = Repeatable { statement: call, parameter: Some(ty), source, definitions };
         let first = self.execution(&repeatable);
         let mut statements = vec![Statement::from_tree(caller, definition), first];
-        statements.extend(self.execution_under_role(&repeatable).into_iter().flatten());
+        statements.extend(self.executions_under_role(&repeatable).into_iter().flatten());
         if self.rng.percent(30) {
             let mut change = self.change_dependency(ty).unwrap_or_default();
             self.choose_client(&mut change);
@@ -126,18 +126,45 @@ impl Builder {
         }
     }
 
-    /// Generates an execution of `repeatable` under another role, for which its cached plan may be
-    /// invalid. Usually returns `None` unless a policy would apply.
-    fn execution_under_role(&mut self, repeatable: &Repeatable) -> Option<[Statement; 3]> {
+    /// Generates executions of `repeatable` under another role, between which its privileges or
+    /// policies change, so that a cached plan may be invalid. Usually returns `None` unless a
+    /// policy would apply.
+    fn executions_under_role(&mut self, repeatable: &Repeatable) -> Option<Vec<Statement>> {
         let role = self.pick_object(ObjectKind::Role)?.name;
         self.is_under_role = true;
         let has_policy = self.properties_in(&repeatable.source).contains(&Kind::Policy);
         self.is_under_role = false;
-        self.sometimes(Kind::SetRole, if has_policy { 100 } else { 5 }).then(|| {
+        if !self.sometimes(Kind::SetRole, if has_policy { 100 } else { 10 }) {
+            return None;
+        }
+        let mut statements = Vec::new();
+        loop {
             let mut execution = self.execution(repeatable);
             execution.context.extend(has_policy.then_some(Kind::Policy));
             let set = Statement::new(Kind::SetRole, format!("set role {role}"));
-            [set, execution, Statement::new(Kind::SetRole, "reset role")]
+            statements.extend([set, execution, Statement::new(Kind::SetRole, "reset role")]);
+            let Some(change) = self.change_access(&repeatable.source, &role) else {
+                return Some(statements);
+            };
+            statements.extend(change);
+        }
+    }
+
+    /// Sometimes generates a change of the access that `role` has to a table that `source` names.
+    fn change_access(&mut self, source: &str, role: &str) -> Option<Vec<Statement>> {
+        let named = words(source).filter_map(|word| self.model.relation_named(word));
+        let table = self.rng.choose(named.filter(|table| table.is_table()))?.name.clone();
+        self.sometimes(Kind::ChangeAccess, 50).then(|| {
+            // The type of a column cannot change while a policy names it.
+            self.table_mut(&table).columns[0].is_constrained = true;
+            let number = self.rng.between(1, 12).to_string().into();
+            let bindings =
+                vec![("TABLE", table.into()), ("ROLE", role.to_owned().into()), ("NUMBER", number)];
+            let trees = self.expand(Kind::ChangeAccess, &[], &bindings).into_iter();
+            let mut change: Vec<_> =
+                trees.map(|tree| Statement::from_tree(Kind::ChangeAccess, tree)).collect();
+            self.choose_client(&mut change);
+            change
         })
     }
 

@@ -2,6 +2,7 @@
 
 use super::builder::Builder;
 use super::model::{Column, ObjectKind, PrimaryKey, Relation, RelationKind, split_name};
+use super::reads_and_writes::KEY_TYPES;
 use super::request::REDISTRIBUTIONS;
 use super::{Kind, SERIAL_PREFIX, Statement};
 use crate::schema::{COLD_ENGINE, DOMAIN};
@@ -9,6 +10,7 @@ use crate::types::{self, TYPES, Type};
 
 const TABLES_MAX: usize = 5;
 const COLUMNS_MAX: usize = 8;
+const DEFERRED: &str = " deferrable initially deferred";
 
 /// A change of a column's type that succeeds for all values.
 struct Conversion {
@@ -43,6 +45,13 @@ const PREDICATES: [&[&str]; 3] = [
     &["id in (1, 2, 3, 5, 8)", "id = any (array[1, 2, 3, 5, 8])", "id = 3", "id = 1 or id = 2"],
     &["id > 3", "3 < id", "not id <= 3", "(id > 3) = true", "id between 5 and 40"],
     &["id % 2 = 0", "0 = id % 2", "id % 2 = 0 and id > 1", "(id % 2 = 0) <> false"],
+];
+
+/// The ways to partition a table, each with the bounds of one partition and of the other rows.
+const STRATEGIES: [(&str, &str, &str); 3] = [
+    ("range", "from (-3) to (9)", "default"),
+    ("list", "in (1, 2, -3, 5, 8, 30)", "default"),
+    ("hash", "with (modulus 2, remainder 0)", "for values with (modulus 2, remainder 1)"),
 ];
 
 const REFERENTIAL_ACTIONS: [&str; 7] = [
@@ -161,26 +170,34 @@ impl Builder {
             parts.push(self.new_column(&name, true));
         }
         if self.sometimes(Kind::ForeignKey, 50) {
-            parts.extend(self.referencing_column(&name));
+            parts.extend(self.referencing_columns(&name).unwrap_or_default());
         }
         if self.sometimes(Kind::AddSerialColumn, 15) && !is_partitioned {
             parts.push(self.serial_column(&name));
         }
         let (keys, distribution) = self.keys_and_distribution(&name);
-        let strategy = *self.rng.pick(&["range", "list", "hash"]);
+        let (strategy, bound, rest) = *self.rng.pick(&STRATEGIES);
         let storage =
             if is_partitioned { format!(" partition by {strategy} (id)") } else { engine.into() };
         let text =
             format!("create table {name} ({}, {keys}){storage}{distribution}", parts.join(", "));
         let mut statements = vec![Statement::new(Kind::CreateTable, text)];
         if is_partitioned {
+            // Moving the column `id` would drop a check that names it.
+            let may_move_id = !parts.iter().any(|part| part.contains(" or id < "));
+            let layout = Some(Kind::AttachedPartition)
+                .filter(|kind| may_move_id && self.sometimes(*kind, 50));
+            self.table_mut(&name).properties.extend(layout);
+            let facts = [strategy, layout.map_or("", Kind::name)];
             let bindings = vec![
                 ("TABLE", name.clone().into()),
                 ("NEW", self.model.fresh_name("").into()),
                 ("NUMBER", self.rng.between(1, 12).to_string().into()),
                 ("ENGINE", engine.into()),
+                ("BOUND", bound.into()),
+                ("REST", rest.into()),
             ];
-            let partitions = self.expand(Kind::Partitions, &[strategy], &bindings).into_iter();
+            let partitions = self.expand(Kind::Partitions, &facts, &bindings).into_iter();
             statements.extend(partitions.map(|tree| Statement::from_tree(Kind::CreateTable, tree)));
         }
         let load = self.sometimes(Kind::Load, 95).then(|| self.load(Kind::Load, at));
@@ -199,7 +216,9 @@ impl Builder {
         let (may_be_keyless, may_be_global) =
             (self.allows(Kind::Keyless), self.allows(Kind::GlobalTable));
         let (choice, fresh) = (self.rng.below(10), self.model.fresh_name(""));
-        let is_composite = self.rng.percent(50);
+        if is_explicit && (2..5).contains(&choice) {
+            return self.keys_with_part(name, format!("col{fresh}"));
+        }
         let table = self.table_mut(name);
         match choice {
             0 | 1 if may_be_keyless => {
@@ -207,28 +226,52 @@ impl Builder {
                 table.properties.insert(Kind::Keyless);
                 (format!("constraint keyless{fresh} unique (id)"), String::new())
             }
-            2 | 3 if is_explicit => {
-                let part = format!("col{fresh}");
-                let column = Column::new(part.clone(), "int4");
-                table.columns.push(Column { is_key: true, is_required: true, ..column });
-                table.primary_key = PrimaryKey::Fixed;
-                table.properties.insert(Kind::Distribution);
-                let keys = match choice {
-                    2 => format!("{part} int4 default 1, primary key ({part}, id), unique (id)"),
-                    _ => format!("{part} int4 not null default 1, primary key (id)"),
-                };
-                // Only the first form has both columns in its primary key.
-                let prefix = if choice == 2 && is_composite { "id, " } else { "" };
-                (keys, format!(" distributed by ({prefix}{part})"))
-            }
             _ => {
                 table.primary_key = PrimaryKey::Named(format!("pk{fresh}"));
-                let is_global = is_explicit && may_be_global && choice < 6;
+                let is_global = is_explicit && may_be_global && (5..7).contains(&choice);
                 table.properties.extend(is_global.then_some(Kind::GlobalTable));
                 let distribution = if is_global { " distributed globally" } else { "" };
                 (format!("constraint pk{fresh} primary key (id)"), distribution.to_owned())
             }
         }
+    }
+
+    /// Adds the column `part` to the new table `name`, as a distribution column, the whole primary
+    /// key or a part of it. Returns as [`Builder::keys_and_distribution`] does.
+    fn keys_with_part(&mut self, name: &str, part: String) -> (String, String) {
+        let (key_type, _) = *self.rng.pick(&KEY_TYPES);
+        let ty = *self.rng.pick(&["text", key_type, key_type]);
+        let ty = if self.sometimes(Kind::TypedKey, 60) { ty } else { "int4" };
+        // The primary key of a partitioned table must include the partition key.
+        let is_distinct = self.rng.percent(35) && !self.table_mut(name).is_partitioned();
+        let (keys, distribution) = match self.rng.below(5) {
+            _ if is_distinct => ("primary key ($), unique (id), unique ($, id)", "$"),
+            0 | 1 => ("primary key (id), unique ($, id)", "$"),
+            _ => ("primary key ($, id), unique (id)", *self.rng.pick(&["$", "id, $", "$, id"])),
+        };
+        let declared = self.rng.pick(types::find(ty).expect("the type is known").columns);
+        let definition = format!("{part} {declared} not null default {}", self.literal(ty));
+        let (keys, distribution) = (keys.replace('$', &part), distribution.replace('$', &part));
+        let (table, column) = (self.table_mut(name), Column::new(part, ty));
+        table.part = Some(Column { is_key: true, is_required: true, is_distinct, ..column });
+        table.columns.extend(table.part.clone());
+        table.primary_key = PrimaryKey::Fixed;
+        table.has_other_unique_key |= is_distinct;
+        table.properties.insert(Kind::Distribution);
+        (format!("{definition}, {keys}"), format!(" distributed by ({distribution})"))
+    }
+
+    /// Generates a `UNIQUE` constraint of `table` with its options. `columns` is the parenthesized
+    /// key after a space, or empty in the definition of a column.
+    fn unique_constraint(&mut self, table: &str, columns: &str) -> String {
+        let nulls =
+            if self.sometimes(Kind::NullsNotDistinct, 25) { " nulls not distinct" } else { "" };
+        let mut text = format!("unique{nulls}{columns}");
+        if self.sometimes(Kind::DeferredKey, 30) {
+            (self.model.has_deferred_keys, self.table_mut(table).has_deferrable_key) = (true, true);
+            text.push_str(self.rng.pick::<&str>(&[" deferrable", DEFERRED]));
+        }
+        text
     }
 
     /// Adds a column to the model of `table`, and returns its definition. Unless the table
@@ -249,8 +292,9 @@ impl Builder {
         match self.rng.below(10) {
             0..5 if column.is_distinct && is_new && !self.table_mut(table).is_partitioned() => {
                 self.table_mut(table).has_other_unique_key = true;
-                self.table_mut(table).conflict_targets.push(format!("({})", column.name));
-                text.push_str(" unique");
+                text = format!("{text} {}", self.unique_constraint(table, ""));
+                let target = (!text.contains("deferrable")).then(|| format!("({})", column.name));
+                self.table_mut(table).conflict_targets.extend(target);
             }
             _ if column.is_distinct => {}
             0..4 => {
@@ -268,14 +312,23 @@ impl Builder {
         text
     }
 
-    /// Adds a column with a foreign key to the model of `table`, and returns its definition.
-    fn referencing_column(&mut self, table: &str) -> Option<String> {
+    /// Adds the one or two columns of a foreign key to the model of `table`, and returns the
+    /// definitions of the columns and of the key.
+    fn referencing_columns(&mut self, table: &str) -> Option<Vec<String>> {
         let (parent, clause) = self.references(table)?;
-        let column = Column::new(self.model.fresh_name("col"), "int4");
-        let text = format!("{} int4 {clause}", column.name);
-        let column = Column { is_constrained: true, parent: Some(parent), ..column };
-        self.table_mut(table).columns.push(column);
-        Some(text)
+        let part = self.table_mut(&parent).part.clone().filter(|_| parent != table);
+        let (name, parent) = (self.model.fresh_name("col"), Some(parent));
+        let column = Column { is_constrained: true, parent, ..Column::new(name.clone(), "int4") };
+        self.table_mut(table).columns.push(column.clone());
+        let Some(part) = part.filter(|_| self.sometimes(Kind::CompositeReference, 80)) else {
+            return Some(vec![format!("{name} int4 {clause}")]);
+        };
+        let (first, ty) = (self.model.fresh_name("col"), part.ty);
+        let key = format!("({}, id) match {}", part.name, self.rng.pick(&["simple", "full"]));
+        let key = format!("foreign key ({first}, {name}) {}", clause.replace("(id)", &key));
+        let parts = vec![format!("{name} int4"), format!("{first} {ty}"), key];
+        self.table_mut(table).columns.push(Column { name: first, ty, is_key: true, ..column });
+        Some(parts)
     }
 
     /// Picks a parent for `table`, and returns its name and a `REFERENCES` clause. Returns `None`
@@ -298,7 +351,7 @@ impl Builder {
         }
         if self.sometimes(Kind::DeferredKey, 25) {
             self.model.has_deferred_keys = true;
-            clause.push_str(" deferrable initially deferred");
+            clause.push_str(DEFERRED);
         }
         Some((parent, clause))
     }
@@ -386,9 +439,9 @@ impl Builder {
         if self.table_mut(table).columns.len() >= COLUMNS_MAX {
             return None;
         }
-        let referencing = self.rng.percent(20).then(|| self.referencing_column(table)).flatten();
-        let column = referencing.unwrap_or_else(|| self.new_column(table, false));
-        Some(format!("add column {column}"))
+        let referencing = self.rng.percent(20).then(|| self.referencing_columns(table)).flatten();
+        let parts = referencing.unwrap_or_else(|| vec![self.new_column(table, false)]);
+        Some(format!("add column {}", parts.join(", add ")))
     }
 
     /// Generates the addition of a column together with a constraint that the rows often violate,
@@ -496,7 +549,10 @@ impl Builder {
     fn add_constraint(&mut self, kind: Kind, table: &str) -> Option<String> {
         let (is_strict, skips_rows) = (self.rng.percent(35), self.rng.percent(35));
         let definition = match kind {
-            Kind::AddUnique => format!("unique ({})", self.unique_key(table)?),
+            Kind::AddUnique => {
+                let key = self.unique_key(table)?;
+                self.unique_constraint(table, &format!(" ({key})"))
+            }
             Kind::AddCheck => {
                 let key = self.rng.between(1, 8);
                 let column = self.pick_column(table, |_| true)?;
@@ -552,7 +608,9 @@ impl Builder {
         let definition = if kind == Kind::UniqueIndex {
             let is_partial = choice == 0 && self.allows(Kind::PartialIndex);
             let predicate = if is_partial { " where id % 7 = 0" } else { "" };
-            format!("({}){predicate}", self.unique_key(&table)?)
+            let nulls =
+                if self.sometimes(Kind::NullsNotDistinct, 25) { " nulls not distinct" } else { "" };
+            format!("({}){nulls}{predicate}", self.unique_key(&table)?)
         } else {
             let column = self.pick_column(&table, |column| types::is_ordered(column.ty))?;
             column.is_constrained |= kind != Kind::CreateIndex;

@@ -23,7 +23,8 @@ create function audit() returns trigger language plpgsql [[;;security definer]] 
     if tg_level = 'ROW' then insert into journal values (tg_table_name || ' ' || tg_op,
     concat(visible(to_jsonb(old)), ' > ', regexp_replace(visible(to_jsonb(new)),
     case tg_when when 'BEFORE' then 'twice[^ ]*' else '^' end, '')));
-    else insert into journal select tg_op, visible(to_jsonb(c.*)) from changed as c; end if;
+    else insert into journal select tg_op,
+    regexp_replace(visible(to_jsonb(c.*)), coalesce(tg_argv[0], '^'), '') from changed as c; end if;
     if tg_op = 'DELETE' then return old; end if; return new; end $$
 create function overwrite() returns trigger language plpgsql as $$ begin
     if tg_op = 'INSERT' and new.id % 11 = 10 then return null; end if;
@@ -48,9 +49,14 @@ alter table $TABLE add column stamp int8
 create trigger overwrite$NEW before [[insert;;update;;insert or update]] on $TABLE for each row
     execute function overwrite()
 
---: statement-trigger
+--: statement-trigger !attached-partition
 create trigger rows$NEW after [[insert on $TABLE referencing new;;update on $TABLE referencing
     [[old;;new]];;delete on $TABLE referencing old]] table changed execute function audit()
+
+-- PostgreSQL 15 omits generated values from the rows that it routes to a partition of another layout.
+--: statement-trigger attached-partition
+create trigger rows$NEW after [[insert;;update]] on $TABLE referencing new table changed
+    execute function audit('twice[^ ]*')
 
 --: deferred-trigger
 create constraint trigger late$NEW after insert or update or delete on $TABLE initially deferred
@@ -85,19 +91,42 @@ analyze $TABLE
 
 -- The partitions of a new table, by the strategy that it has drawn.
 
---: partitions range
+--: partitions range !attached-partition
 create table part$NEW_1 partition of $TABLE for values from (minvalue) to ($NUMBER) $ENGINE
 create table part$NEW_2 partition of $TABLE [[default;;for values from ($NUMBER) to (maxvalue)]]
 
---: partitions list
+--: partitions list !attached-partition
 create table part$NEW_1 partition of $TABLE for values in (2, 3, -5, 7, 30) $ENGINE
 create table part$NEW_2 partition of $TABLE default partition by range (id)
 create table part$NEW_3 partition of part$NEW_2 for values from (minvalue) to ($NUMBER)
 create table part$NEW_4 partition of part$NEW_2 default $ENGINE
 
---: partitions hash
+--: partitions hash !attached-partition
 create table part$NEW_1 partition of $TABLE for values with (modulus 2, remainder 0) $ENGINE
 create table part$NEW_2 partition of $TABLE for values with (modulus 2, remainder 1)
+
+-- The columns of this partition have other numbers and another order than those of its parent.
+--: partitions attached-partition
+alter table $TABLE add column gone$NEW int4
+alter table $TABLE drop column gone$NEW
+create table part$NEW_1 (gone text, like $TABLE including defaults including constraints) $ENGINE
+alter table part$NEW_1 drop column gone [[;;, drop column id, add column id int4 not null]]
+alter table $TABLE attach partition part$NEW_1 for values $BOUND
+create table part$NEW_2 partition of $TABLE $REST
+
+-- Changes between two executions of a statement on `$TABLE` by `$ROLE`.
+
+--: change-access
+[[grant all on $TABLE to;;revoke [[select;;insert;;update, delete;;all]] on $TABLE from public,]] $ROLE
+
+--: change-access
+drop policy if exists extra on $TABLE
+create policy extra on $TABLE as [[permissive;;restrictive]] for [[all;;select;;update;;delete]]
+    to [[public;;$ROLE]] using (id % 3 <> $NUMBER % 3)
+
+--: change-access
+[[alter table $TABLE [[enable;;disable]] row level security;;
+    alter policy extra on $TABLE using (id > $NUMBER);;drop policy if exists extra on $TABLE]]
 
 -- Routines around any statement, which may use the parameter.
 
