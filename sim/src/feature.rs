@@ -75,12 +75,11 @@ features! {
         SlowLists "slow-lists" 4 [] "transactions that outlast an election or a migration";
         Bank "bank" 7 [] "transfers, read by queries and read-only transactions";
         SchemaChanges "schema-changes" 5 [] "schema changes beside the users of their tables";
-        Items "items" 4 [] "a unique column and a secondary index";
+        Items "items" 4 [] "upserts of rows with a unique column";
         Bulk "bulk" 4 [] "transactions that need several log entries";
         Registers "registers" 4 [] "reads and writes of single rows";
-        ForeignKeys "foreign-keys" 3 [] "a foreign key and a sequence";
-        Inserts "inserts" 4 [] "insert-only rows, implicit transactions and statistics";
-        Rewrites "rewrites" 5 [] "table rewrites beside writes at READ COMMITTED";
+        Inserts "inserts" 4 [] "insert-only rows and statistics";
+        Rewrites "rewrites" 8 [] "a sequence, and a foreign key at READ COMMITTED beside rewrites";
         Exports "exports" 3 [] "transactions that share an exported snapshot";
         Notifications "notifications" 3 [] "LISTEN and NOTIFY";
         Databases "databases" 4 [] "databases that are created, copied and dropped";

@@ -22,7 +22,7 @@ use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::{Bytes, BytesMut};
 
 use crate::disk::{Disk, PowerLoss};
-use crate::workload::wire::start_connection_to;
+use crate::workload::wire::start_connection;
 
 /// The duration of a disk operation, and the latency within a data center.
 const STEP_NS: u64 = 500_000;
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// Opens another connection to `node`, which serves the requests until it is closed.
     pub fn add_connection(&mut self, node: u16) -> Result<(), String> {
-        let (client, startup) = start_connection_to(self.database);
+        let (client, startup) = start_connection(self.database);
         self.conn.0 += 1;
         self.clients.push((node, self.conn, client));
         let (conn, kind, remote) = (self.conn, ConnKind::Admin, "client".into());

@@ -388,7 +388,7 @@ impl Plan {
     /// Returns the optional tables and settings that this plan needs during setup.
     pub fn setup_options(&self) -> Vec<SetupOption> {
         let all = [
-            (SetupOption::Bulk, self.has_op(|op| op.is_bulk())),
+            (SetupOption::Bulk, self.has_op(|op| matches!(op, Op::BatchRewrite { .. }))),
             (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
             (SetupOption::Events, self.has_op(|op| op.uses_notifications())),
             (SetupOption::Statistics, self.has_op(|op| matches!(op, Op::Statistics { .. }))),

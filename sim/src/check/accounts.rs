@@ -1,5 +1,4 @@
-//! Checks the atomicity of multi-row statements: the bank's total balance is constant, both rows of
-//! a pair are always equal, and each transfer is applied at most once.
+//! Checks the bank: its total balance is constant, and each transfer is applied at most once.
 //!
 //! A read of the accounts must reflect every transfer that was acknowledged before the read began
 //! and none that failed. It may reflect any subset of the indeterminate transfers, which are those
@@ -18,7 +17,7 @@ const JOINT_CHECK_MAX: usize = 10;
 
 type Balances = [i64; ACCOUNTS as usize];
 
-/// Checks every read of the accounts or of a pair, even if its transaction did not commit, and
+/// Checks every read of the accounts, even if its transaction did not commit, and
 /// returns the first violation.
 pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
@@ -26,15 +25,11 @@ pub fn check(history: &History) -> Result<(), String> {
     let all_transfers: Vec<&Operation<'_>> = operations.iter().filter(is_transfer).collect();
     for operation in &operations {
         let Some(rows) = history.rows_read(operation) else { continue };
-        match operation.invocation.op {
-            Op::BankRead | Op::Snapshot | Op::ExportSnapshot { .. } => {
-                let balances = parse_balances(rows)?;
-                let (base, pending) = expected_balances(&all_transfers, operation);
-                check_reachable(&balances, base, &pending)
-                    .map_err(|reason| format!("the balances are {balances:?}, but {reason}"))?;
-            }
-            Op::PairRead { pair } => check_pair(pair, rows)?,
-            _ => {}
+        if let Op::BankRead | Op::Snapshot | Op::ExportSnapshot { .. } = operation.invocation.op {
+            let balances = parse_balances(rows)?;
+            let (base, pending) = expected_balances(&all_transfers, operation);
+            check_reachable(&balances, base, &pending)
+                .map_err(|reason| format!("the balances are {balances:?}, but {reason}"))?;
         }
     }
     Ok(())
@@ -117,11 +112,4 @@ fn subset_sums<T: Copy + Ord>(base: T, pending: &[T], sum: impl Fn(T, T) -> T) -
         reached.extend(more);
     }
     reached
-}
-
-fn check_pair(pair: u64, rows: &[(i64, Option<i64>)]) -> Result<(), String> {
-    match rows {
-        [(_, Some(a)), (_, Some(b))] if a == b => Ok(()),
-        _ => Err(format!("pair {pair} was seen as {rows:?}")),
-    }
 }

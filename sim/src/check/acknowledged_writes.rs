@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::workload::{History, MESSAGE_IDS, Op, Operation, Outcome, Rows};
+use crate::workload::{History, Op, Operation, Outcome, Rows};
 
 /// Checks all reads of insert-only rows and batches, and returns the first violation.
 pub fn check(history: &History) -> Result<(), String> {
@@ -18,40 +18,24 @@ pub fn check(history: &History) -> Result<(), String> {
     // For each ID, the earliest time at which its insert was acknowledged or observed.
     let mut committed_at: BTreeMap<i64, u64> = BTreeMap::new();
     let mut reads: Vec<Read<'_>> = Vec::new();
-    // Groups of IDs that were inserted atomically.
-    let mut atomic_groups: Vec<Vec<i64>> = Vec::new();
     for operation in &operations {
-        let begun = operation.invocation;
+        let (op, began_ns) = (operation.invocation.op, operation.invocation.time_ns);
         let ended = operation.completion.map(|(entry, _)| (&entry.outcome, entry.time_ns));
-        // The IDs that the operation sends, and those of them that it commits if it is executed.
-        let (sent, added) = match (begun.op, ended) {
-            (Op::Insert { id }, _) => (id..id + 1, vec![id]),
-            (Op::Message { first, message }, _) => {
-                (first..first + MESSAGE_IDS, message.committed_ids(first))
+        if let Op::Insert { id } = op {
+            invoked.insert(id);
+        }
+        match (op, ended) {
+            (Op::Insert { id }, Some((Outcome::Ok(_), at_ns))) => {
+                committed_at.insert(id, at_ns);
             }
+            (Op::Insert { id }, Some((Outcome::Fail(_), _))) => drop(failed.insert(id)),
             (Op::ReadInserted, Some((Outcome::Ok(rows), ended_ns))) => {
-                reads.push(Read { began_ns: begun.time_ns, ended_ns, only: None, rows });
-                continue;
+                reads.push(Read { began_ns, ended_ns, only: None, rows });
             }
             (Op::ReadOneInserted { id }, Some((Outcome::Ok(rows), ended_ns))) => {
-                reads.push(Read { began_ns: begun.time_ns, ended_ns, only: Some(id), rows });
-                continue;
+                reads.push(Read { began_ns, ended_ns, only: Some(id), rows });
             }
-            _ => continue,
-        };
-        for id in sent {
-            invoked.insert(id);
-            match ended {
-                Some((Outcome::Ok(_), at_ns)) if added.contains(&id) => {
-                    committed_at.insert(id, at_ns);
-                }
-                Some((Outcome::Fail(_), _)) => drop(failed.insert(id)),
-                _ if !added.contains(&id) => drop(failed.insert(id)),
-                _ => {}
-            }
-        }
-        if added.len() > 1 {
-            atomic_groups.push(added);
+            _ => {}
         }
     }
     reads.sort_by_key(|read| read.began_ns);
@@ -62,13 +46,6 @@ pub fn check(history: &History) -> Result<(), String> {
         }
         if let Some(id) = seen.intersection(&failed).next() {
             return Err(format!("the insert of {id} failed, but the row is visible"));
-        }
-        let is_partial = |rows: &&Vec<i64>| {
-            let count = rows.iter().filter(|id| seen.contains(id)).count();
-            count > 0 && count < rows.len()
-        };
-        if let Some(rows) = atomic_groups.iter().find(is_partial).filter(|_| only.is_none()) {
-            return Err(format!("the atomic insert of {rows:?} is partly visible"));
         }
         if let Some(id) = seen.difference(&invoked).next() {
             return Err(format!("row {id} is visible but was never inserted"));
@@ -91,7 +68,8 @@ pub fn check(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that each batch insert is atomic, and durable once it is acknowledged or observed.
+/// Checks that each batch is whole, also during its rewrites, and durable once it is acknowledged
+/// or observed.
 fn check_batches(operations: &[Operation<'_>]) -> Result<(), String> {
     let mut batches = BTreeMap::new();
     for operation in operations {

@@ -156,13 +156,10 @@ pub struct ErrorCauses {
 enum Table {
     Registers,
     Inserted,
-    Pairs,
     Accounts,
     Items,
     Batches,
-    Bulk,
     Family,
-    Scratch,
     Lists,
     /// The tables of all remaining operations, which are assumed to be shared.
     Other,
@@ -604,8 +601,7 @@ impl ErrorCauses {
             && request.op.is_none_or(|op| {
                 // Transfers can deadlock, because one with two statements and one with a single
                 // statement lock their rows in different orders.
-                matches!((claim, op), (Claim::Cycle, Op::Transfer { .. }))
-                    || self.can_conflict(request, op, faults)
+                matches!((claim, op), (Claim::Cycle, Op::Transfer { .. })) || self.can_conflict(op)
             })
         {
             Some(Waiver::Conflict)
@@ -640,8 +636,8 @@ impl ErrorCauses {
         }
     }
 
-    /// Returns whether a concurrent write may make `request`, which runs `op`, fail.
-    fn can_conflict(&self, request: &RequestRecord, op: Op, faults: &[Period]) -> bool {
+    /// Returns whether a concurrent write may make `op` fail.
+    fn can_conflict(&self, op: Op) -> bool {
         match op {
             Op::Transaction(transaction) if transaction.locks_its_only_row() => false,
             // On one replica set, a transaction that only reads continues on its old snapshot.
@@ -649,12 +645,6 @@ impl ErrorCauses {
                 self.has_several_sets || writes_or_locks(op)
             }
             Op::Race { race } => !race.is_read_committed,
-            // Statistics can favor a sequential scan, which also reads the other client's rows.
-            Op::BulkBlock if !self.has_several_sets => self
-                .concurrent(request, 0, faults)
-                .filter(|other| other.client != request.client)
-                .any(|other| other.op.is_some_and(|op| op.is_bulk() && !op.is_read())),
-            Op::ScratchBlock { .. } | Op::Message { .. } => true,
             // A query falls back to a global snapshot, and a local write to a table lock.
             _ => (self.has_several_sets || table_of(op) == Table::Other) && writes_or_locks(op),
         }
@@ -725,7 +715,6 @@ fn is_same_transaction(one: &RequestRecord, other: &RequestRecord) -> bool {
 fn may_write_row(op: Op, table: &str, key: u64) -> bool {
     match (op, table) {
         (Op::Write { key: own, .. }, "registers") => own == key,
-        (Op::PairWrite { pair, .. }, "pairs") => pair == key / 2,
         (Op::Transfer { from, to, .. }, "accounts") => from == key || to == key,
         (Op::Transaction(transaction), "lists") => transaction.steps().any(|(_, step)| {
             matches!(step, Step::Append(k) | Step::Renew(k) | Step::Lock(k) if u64::from(k) == key)
@@ -756,18 +745,12 @@ fn writes_or_locks(op: Op) -> bool {
 fn table_of(op: Op) -> Table {
     match op {
         Op::Write { .. } | Op::Read { .. } | Op::StaleRead { .. } => Table::Registers,
-        Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
-        Op::PairWrite { .. } => Table::Pairs,
+        Op::Insert { .. } => Table::Inserted,
         Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
-        Op::ItemInsert { .. }
-        | Op::ItemUpdate { .. }
-        | Op::ItemDelete { .. }
-        | Op::ItemDeleteGroup { .. } => Table::Items,
-        Op::BatchInsert { .. } => Table::Batches,
+        Op::ItemWrite { .. } | Op::ItemDelete { .. } => Table::Items,
+        Op::BatchInsert { .. } | Op::BatchRewrite { .. } => Table::Batches,
         Op::Family { .. } | Op::Race { .. } => Table::Family,
-        Op::ScratchInsert { .. } | Op::ScratchBlock { .. } => Table::Scratch,
         Op::Transaction(_) => Table::Lists,
-        _ if op.is_bulk() => Table::Bulk,
         _ => Table::Other,
     }
 }

@@ -1,4 +1,4 @@
-//! Checks the linearizability of registers with `basalt-jepsen`. A pair of rows is one register.
+//! Checks the linearizability of registers with `basalt-jepsen`.
 
 use basalt_jepsen::history::{self, Atom, Function, Step};
 use basalt_jepsen::{CheckOptions, check_register};
@@ -6,7 +6,7 @@ use basalt_jepsen::{CheckOptions, check_register};
 use super::transactions::describe_anomaly;
 use crate::workload::{Entry, History, Op, Outcome};
 
-/// Checks that the history of every register and row pair is linearizable.
+/// Checks that the history of every register is linearizable.
 pub fn check(history: &History) -> Result<(), String> {
     let (theirs, invocations) = to_jepsen_history(history)?;
     let verdict = check_register(&theirs, &CheckOptions::default())
@@ -14,19 +14,16 @@ pub fn check(history: &History) -> Result<(), String> {
     if verdict.is_clean() { Ok(()) } else { Err(describe_anomaly(&verdict, &invocations)) }
 }
 
-/// Converts the register and pair operations to a `basalt-jepsen` history, in which the initial
+/// Converts the register operations to a `basalt-jepsen` history, in which the initial
 /// value of a register is nil instead of 0. Also returns the invocation of each operation. Fails if
 /// a successful read has no value.
 fn to_jepsen_history(ours: &History) -> Result<(history::History, Vec<&Entry>), String> {
     let (mut theirs, mut invocations) = (history::History::new(), Vec::new());
     let mut open = std::collections::BTreeMap::new();
     for entry in &ours.entries {
-        // Map registers to even keys and pairs to odd keys.
         let (key, written) = match entry.op {
-            Op::Write { key, value } => (key * 2, Some(value)),
-            Op::Read { key } => (key * 2, None),
-            Op::PairWrite { pair, value } => (pair * 2 + 1, Some(value)),
-            Op::PairRead { pair } => (pair * 2 + 1, None),
+            Op::Write { key, value } => (key, Some(value)),
+            Op::Read { key } => (key, None),
             _ => continue,
         };
         let key = Atom::from(key as i64);

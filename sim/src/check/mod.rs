@@ -62,7 +62,7 @@ checks! {
     Linearizability "linearizability" "register reads and writes are linearizable";
     Serializability "serializability" "transactions are atomic and strictly serializable";
     Staleness "staleness" "stale reads return committed values no older than max_staleness";
-    Invariants "invariants" "totals are constant; pair writes are atomic; indexes match their rows";
+    Invariants "invariants" "totals are constant; writes are atomic; indexes match their rows";
     Raft "raft" "one leader per term; committed entries match and are never lost";
     Identity "identity" "no process acts as an instance whose current log it does not have";
     Clocks "clocks" "one wrong clock does not affect the stamps of commits";

@@ -17,6 +17,7 @@
 
 use basalt_core::runtime::Rng;
 
+use self::ProtocolStep::*;
 use super::FaultKind;
 use crate::plan::{Fault, Topology};
 
@@ -61,53 +62,38 @@ pub enum ProtocolStep {
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    pub const ALL: [ProtocolStep; 19] = {
-        use ProtocolStep::*;
-        [
-            Statement,
-            Commit,
-            Read,
-            Write,
-            Prepare,
-            Validate,
-            Decide,
-            End,
-            Resolve,
-            Snapshot,
-            IngestRows,
-            TakeOwnership,
-            Ring,
-            Schema,
-            PinSnapshot,
-            CommitSchema,
-            Election,
-            Restart,
-            Other,
-        ]
-    };
+    pub const ALL: [ProtocolStep; 19] = [
+        Statement,
+        Commit,
+        Read,
+        Write,
+        Prepare,
+        Validate,
+        Decide,
+        End,
+        Resolve,
+        Snapshot,
+        IngestRows,
+        TakeOwnership,
+        Ring,
+        Schema,
+        PinSnapshot,
+        CommitSchema,
+        Election,
+        Restart,
+        Other,
+    ];
     /// The steps of a transaction on one replica set.
-    pub const OF_FORWARDING: &[ProtocolStep] = {
-        use ProtocolStep::*;
-        &[Statement, Statement, Commit, Read, Other]
-    };
+    pub const OF_FORWARDING: &[ProtocolStep] = &[Statement, Statement, Commit, Read, Other];
     /// The steps of a distributed transaction. The steps of its commit are listed twice, to make
     /// them twice as likely.
-    pub const OF_TRANSACTIONS: &[ProtocolStep] = {
-        use ProtocolStep::*;
-        &[Read, Write, Validate, Resolve, Snapshot, Prepare, Prepare, Decide, Decide, End, End]
-    };
-    pub const OF_MIGRATIONS: &[ProtocolStep] = {
-        use ProtocolStep::*;
-        &[IngestRows, IngestRows, TakeOwnership, Ring]
-    };
-    pub const OF_SCHEMA_CHANGES: &[ProtocolStep] = {
-        use ProtocolStep::*;
-        &[Ring, Schema, Schema, Prepare, Decide]
-    };
+    pub const OF_TRANSACTIONS: &[ProtocolStep] =
+        &[Read, Write, Validate, Resolve, Snapshot, Prepare, Prepare, Decide, Decide, End, End];
+    pub const OF_MIGRATIONS: &[ProtocolStep] = &[IngestRows, IngestRows, TakeOwnership, Ring];
+    pub const OF_SCHEMA_CHANGES: &[ProtocolStep] = &[Ring, Schema, Schema, Prepare, Decide];
 
     /// Returns whether a fault that is aimed at this step strikes a request of the kind `other`.
     pub fn includes(self, other: ProtocolStep) -> bool {
-        use ProtocolStep::*;
         self == other || matches!((self, other), (Snapshot, PinSnapshot) | (Schema, CommitSchema))
     }
 }

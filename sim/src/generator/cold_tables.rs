@@ -10,7 +10,7 @@ use basalt_core::runtime::Rng;
 use super::limits::{ROW_MEMORY, max_rows};
 use crate::feature::Feature;
 use crate::plan::{Limit, Plan};
-use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
+use crate::workload::ENGINE_CHOICES;
 
 /// The number of rows up to which a table may be flushed after every write.
 const SMALL_TABLE_ROWS: u64 = 700;
@@ -37,15 +37,7 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
     if !plan.has(Feature::ColdTables) {
         return;
     }
-    // `scratch` becomes cold through a default of the role, which the sessions would inherit.
-    let is_cold = |table: &&str| rng.below(4) != 0 && !(*table == "scratch" && plan.has_sessions());
+    // Other tables become cold through a default of the role, which the sessions would inherit.
+    let is_cold = |table: &&str| rng.below(4) != 0 && !(*table == "others" && plan.has_sessions());
     plan.cold_tables = ENGINE_CHOICES.into_iter().filter(is_cold).map(str::to_owned).collect();
-    for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
-        let Op::Schema { change } = op else { continue };
-        *change = match *change {
-            SchemaChange::AlterLists if rng.below(2) == 0 => SchemaChange::ListsToMemory,
-            SchemaChange::AlterListsBack if rng.below(2) == 0 => SchemaChange::ListsToDisk,
-            other => other,
-        };
-    }
 }

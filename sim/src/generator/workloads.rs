@@ -37,9 +37,6 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
             Plugin => plan.plugin = Some(bank::spec(plan)),
             _ if feature.dimension() == Dimension::Operations => {
                 plan.clients = workload::generate_contended(feature, chaos_ms, topology, rng);
-                if matches!(feature, SchemaChanges | Rewrites) && rng.below(2) == 0 {
-                    workload::add_schema_changers(&mut plan.clients, topology, rng);
-                }
             }
             _ => {}
         }
@@ -67,9 +64,7 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
             0..3 => BULK_ROWS,
             _ => BULK_ROWS / 4,
         };
-        let mut bulk = workload::generate_bulk(rows, chaos_ms, topology, rng);
-        workload::add_bulk_transactions(&mut bulk, rng);
-        clients.extend(bulk);
+        clients.extend(workload::generate_bulk(rows, chaos_ms, topology, rng));
     }
     let mut lists = workload::generate_transactions(plan.has(Failovers), chaos_ms, topology, rng);
     if plan.has(Failovers) || plan.has(Steps) {
@@ -84,7 +79,6 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
         topology,
         rng,
     ));
-    clients.extend(workload::generate_race_clients(chaos_ms, topology, rng));
     clients
 }
 

@@ -4,11 +4,11 @@ pub(super) mod contended;
 
 use basalt_core::runtime::Rng;
 
-use super::batched_statements::{MESSAGE_IDS, Message};
 use super::op::{
-    ACCOUNTS, BATCH_ROWS_MAX, ForeignKeyChange, GROUPS, ITEM_ROWS, Item, ItemChange, ItemKey, Op,
-    PAIRS, REGISTERS, SchemaChange, TEXT_BYTES_MAX, UNIQUES, text_number,
+    ACCOUNTS, BATCH_ROWS_MAX, ForeignKeyChange, ITEM_ROWS, Op, REGISTERS, SchemaChange,
+    TEXT_BYTES_MAX, text_number,
 };
+use super::read_committed::{COUNTERS, Race, RaceAction};
 use crate::plan::{ClientPlan, Topology};
 
 /// Generates `count` clients with about `ops` operations each, paced to last `chaos_ms`.
@@ -20,25 +20,48 @@ pub fn generate_clients(
     topology: &Topology,
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
-    let features = Features::generate(rng);
-    let weights = Weights::generate(features, rng);
+    // Each part is enabled in only some seeds, so that those seeds exercise it heavily.
+    let [has_items, has_long_texts, has_batches, has_ddl] = [2, 4, 4, 4].map(|n| rng.below(n) == 0);
+    let mut generators: Vec<(u64, OpGenerator)> =
+        vec![(rng.range(1, 8), write), (rng.range(1, 8), read)];
+    let optional: [OpGenerator; 3] = [insert, transfer, |_, _, _, _| Op::BankRead];
+    generators.extend(optional.map(|op| (rng.below(6), op)));
+    generators.push((rng.below(3), statistics));
+    if has_items || has_ddl {
+        generators.push((rng.range(2, 8), item_write));
+    }
+    let weights = Weights { generators, keys: rng.range(1, REGISTERS) };
     let draw = |weights: &Weights, client: u16, ops: u64, rng: &mut Rng| {
-        let ops_here = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
-        ClientPlan::new(
-            topology.random_dc(rng),
-            chaos_ms * 1_000 / ops_here,
-            (0..ops_here).map(|k| weights.op(client, k, rng)).collect(),
-        )
+        let ops = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
+        paced((0..ops).map(|k| weights.op(client, k, rng)).collect(), chaos_ms, topology, rng)
     };
     let mut clients: Vec<ClientPlan> =
         (0..count).map(|client| draw(&weights, client, ops, rng)).collect();
-    for (times, make) in features.expensive_ops() {
+    // These operations have a maximum count per run, regardless of the number of clients.
+    let expensive: [(bool, u64, OpGenerator); 5] = [
+        (true, 12, |_, _, _, _| Op::ReadInserted),
+        (has_items, 24, |_, _, _, _| Op::ItemRead),
+        (has_long_texts, 4, item_long_text),
+        (has_batches, 6, batch_insert),
+        (has_batches, 12, |_, _, _, _| Op::BatchRead),
+    ];
+    for (_, times, make) in expensive.into_iter().filter(|(is_enabled, ..)| *is_enabled) {
         replace(&mut clients, rng.range(1, times), make, rng);
     }
-    if features.ddl {
-        clients.push(draw(&Weights::ddl(), count, DDL_OPS, rng));
+    if has_ddl {
+        clients.push(draw(
+            &Weights { generators: vec![(1, schema)], keys: 1 },
+            count,
+            DDL_OPS,
+            rng,
+        ));
     }
     clients
+}
+
+/// Returns a client in a random data center whose `ops` are spread over `chaos_ms`.
+fn paced(ops: Vec<Op>, chaos_ms: u64, topology: &Topology, rng: &mut Rng) -> ClientPlan {
+    ClientPlan::new(topology.random_dc(rng), chaos_ms * 1_000 / (ops.len() as u64).max(1), ops)
 }
 
 /// Generates a client that cancels statements and terminates sessions for `chaos_ms`.
@@ -50,45 +73,10 @@ pub fn generate_canceler(chaos_ms: u64, rng: &mut Rng) -> ClientPlan {
 }
 
 /// The approximate number of operations of the DDL client.
-const DDL_OPS: u64 = 60;
+const DDL_OPS: u64 = 30;
 
 /// The approximate number of operations of the client that cancels other sessions' statements.
 const CANCEL_OPS: u64 = 12;
-
-/// The optional workload features of a seed. Each is enabled in only some seeds, so that those
-/// seeds exercise it heavily.
-#[derive(Clone, Copy, Debug)]
-struct Features {
-    items: bool,
-    long_texts: bool,
-    batches: bool,
-    /// Whether one client changes the schema.
-    ddl: bool,
-}
-
-impl Features {
-    fn generate(rng: &mut Rng) -> Features {
-        let mut one_in = |n: u64| rng.below(n) == 0;
-        let (items, long_texts) = (one_in(2), one_in(4));
-        let (batches, ddl) = (one_in(4), one_in(4));
-        Features { items: items || ddl, long_texts, batches, ddl }
-    }
-
-    /// Returns the generators of the enabled expensive operations, each with its maximum count per
-    /// run, regardless of the number of clients.
-    fn expensive_ops(self) -> Vec<(u64, OpGenerator)> {
-        let all: [(bool, u64, OpGenerator); 6] = [
-            (true, 12, read_inserted),
-            (self.items, 24, item_read_all),
-            (self.long_texts, 4, item_long_text),
-            (self.batches, 6, batch_insert),
-            (self.batches, 12, batch_read),
-            (self.ddl, 24, scratch_read),
-        ];
-        let wanted = all.into_iter().filter(|(wanted, ..)| *wanted);
-        wanted.map(|(_, times, make)| (times, make)).collect()
-    }
-}
 
 /// Replaces a random operation of a random client with one generated by `make`, and repeats this
 /// `times` times.
@@ -122,10 +110,7 @@ pub fn generate_fill(
             list.push(Op::BatchRead);
         }
     }
-    let plan = |ops: Vec<Op>, rng: &mut Rng| {
-        ClientPlan::new(topology.random_dc(rng), chaos_ms * 1_000 / (ops.len() as u64 + 1), ops)
-    };
-    ops.into_iter().map(|ops| plan(ops, rng)).collect()
+    ops.into_iter().map(|ops| paced(ops, chaos_ms, topology, rng)).collect()
 }
 
 /// The number of rows that [`generate_fill`] inserts. It exceeds the target of one million because
@@ -143,39 +128,30 @@ pub fn generate_bulk(
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
     let draw = |client: u64, rng: &mut Rng| {
-        let first = |k: u64| unique(client as u16, k) * (rows_max as i64 + 1);
-        let insert = |k, rng: &mut Rng| {
+        let (mut ops, mut batch) = (Vec::new(), 0);
+        for k in 0..rng.range(4, 9) {
             let max = *rng.choose(&[rows_max / 16, rows_max / 2, rows_max]).expect("not empty");
-            Op::BulkInsert { first: first(k), rows: rng.range(max / 2, max) }
-        };
-        let mut ops = vec![insert(0, rng)];
-        ops.extend((1..rng.range(4, 9)).map(|k| match rng.below(8) {
-            0 => insert(k, rng),
-            1..5 => Op::BulkUpdate,
-            5 => Op::BulkDelete,
-            _ => Op::BulkRead,
-        }));
-        ops.push(Op::BulkRead);
-        ClientPlan::new(topology.random_dc(rng), chaos_ms * 1_000 / ops.len() as u64, ops)
-    };
-    let clients = rng.range(1, 2);
-    (0..clients).map(|client| draw(client, rng)).collect()
-}
-
-/// Turns about a third of the bulk updates into multi-statement transactions.
-pub fn add_bulk_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
-    for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
-        if *op == Op::BulkUpdate && rng.below(3) == 0 {
-            *op = Op::BulkBlock;
+            ops.push(match rng.below(8) {
+                choice if choice == 0 || k == 0 => {
+                    batch = unique(client as u16, FIRST_BULK_BATCH + k);
+                    Op::BatchInsert { batch, rows: rng.range(max / 2, max) }
+                }
+                choice @ ..6 => Op::BatchRewrite { batch, moves: choice > 3 },
+                _ => Op::BatchRead,
+            });
         }
-    }
+        paced(ops, chaos_ms, topology, rng)
+    };
+    (0..rng.range(1, 2)).map(|client| draw(client, rng)).collect()
 }
 
-/// The number of distinct parent keys in the foreign key workload.
-const PARENTS: u64 = 3;
+/// The number of the first batch of a bulk client, which no other client reaches.
+const FIRST_BULK_BATCH: u64 = 500_000;
+/// The number of parent rows that racing blocks compete for.
+const RACE_PARENTS: u64 = 2;
 
-/// Generates two clients that use a sequence, modify tables linked by a foreign key, and read the
-/// bank in read-only transactions. `first` is the ID of the first client.
+/// Generates three clients that use a sequence, modify tables linked by a foreign key, race in
+/// transaction blocks and read the bank. `first` is the ID of the first client.
 pub fn generate_sequence_fk_clients(
     first: u16,
     chaos_ms: u64,
@@ -183,18 +159,18 @@ pub fn generate_sequence_fk_clients(
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
     let op_count = rng.range(6, 24);
-    let weights = Weights {
-        generators: vec![(3, next_value), (6, foreign_key_change), (1, orphans), (2, snapshot)],
-        keys: 1,
+    let generators: Vec<(u64, OpGenerator)> = vec![
+        (3, |_, _, _, _| Op::TakeNumber),
+        (3, restock),
+        (8, racing_block),
+        (1, |_, _, _, _| Op::Orphans),
+        (2, |_, _, _, _| Op::Snapshot),
+    ];
+    let weights = Weights { generators, keys: 1 };
+    let draw = |client| {
+        paced((0..op_count).map(|k| weights.op(client, k, rng)).collect(), chaos_ms, topology, rng)
     };
-    let mut draw = |client| {
-        ClientPlan::new(
-            topology.random_dc(rng),
-            chaos_ms * 1_000 / op_count,
-            (0..op_count).map(|k| weights.op(client, k, rng)).collect(),
-        )
-    };
-    (first..first + 2).map(&mut draw).collect()
+    (first..first + 3).map(draw).collect()
 }
 
 /// Gives each client one or two follower clients, in half of the seeds.
@@ -217,29 +193,6 @@ struct Weights {
 }
 
 impl Weights {
-    fn generate(features: Features, rng: &mut Rng) -> Weights {
-        let registers: [OpGenerator; 2] = [write, read];
-        let sql: [OpGenerator; 5] = [insert, pair_write, pair_read, transfer, bank_read];
-        let items: [OpGenerator; 2] = [item_write, item_read];
-        let mut generators: Vec<_> = registers.iter().map(|op| (rng.range(1, 8), *op)).collect();
-
-        generators.extend(sql.iter().map(|op| (rng.below(6), *op)));
-        generators.extend([message, statistics].map(|op: OpGenerator| (rng.below(3), op)));
-        if features.items {
-            generators.extend(items.iter().map(|op| (rng.range(2, 8), *op)));
-        }
-        if features.ddl {
-            generators.push((rng.range(1, 5), scratch_insert));
-            generators.push((rng.range(1, 3), scratch_block));
-        }
-        Weights { generators, keys: rng.range(1, REGISTERS) }
-    }
-
-    /// Returns the operation mix of the DDL client.
-    fn ddl() -> Weights {
-        Weights { generators: vec![(3, schema), (1, scratch_read)], keys: 1 }
-    }
-
     fn op(&self, client: u16, k: u64, rng: &mut Rng) -> Op {
         let total: u64 = self.generators.iter().map(|(weight, _)| weight).sum();
         let mut draw = rng.below(total);
@@ -271,88 +224,26 @@ fn insert(client: u16, k: u64, _: u64, _: &mut Rng) -> Op {
     Op::Insert { id: unique(client, k) }
 }
 
-fn pair_write(client: u16, k: u64, keys: u64, rng: &mut Rng) -> Op {
-    Op::PairWrite { pair: rng.below(PAIRS.min(keys)), value: unique(client, k) }
-}
-
-fn pair_read(_: u16, _: u64, keys: u64, rng: &mut Rng) -> Op {
-    Op::PairRead { pair: rng.below(PAIRS.min(keys)) }
-}
-
 fn transfer(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
     let from = rng.below(ACCOUNTS);
     let to = (from + rng.range(1, ACCOUNTS - 1)) % ACCOUNTS;
     Op::Transfer { from, to, amount: rng.range(1, 9) as i64 }
 }
 
-fn bank_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::BankRead
-}
-
 fn item_write(client: u16, k: u64, keys: u64, rng: &mut Rng) -> Op {
     let row = rng.below(ITEM_ROWS as u64) as usize;
     // Seeds with few keys also use few unique values, to raise the conflict rate.
-    let uniques = UNIQUES.min(keys as i64 + 2);
-    match rng.below(8) {
-        0..3 => {
-            let item = Item {
-                u: value_or_null(uniques, rng),
-                g: value_or_null(GROUPS, rng),
-                t: text(client, k, rng),
-            };
-            Op::ItemInsert { row, item }
-        }
-        3 => Op::ItemUpdate { row, to: ItemChange::U(value_or_null(uniques, rng)) },
-        4 => Op::ItemUpdate { row, to: ItemChange::G(value_or_null(GROUPS, rng)) },
-        5 => Op::ItemUpdate { row, to: ItemChange::T(text(client, k, rng)) },
-        6 => Op::ItemDelete { row },
-        _ => Op::ItemDeleteGroup { g: rng.below(GROUPS as u64) as i64 },
+    let u = (rng.below(6) != 0).then(|| rng.below(2 * keys + 2) as i64);
+    match rng.below(4) {
+        0 => Op::ItemDelete { row },
+        _ => Op::ItemWrite { row, u, t: text_number(rng.below(60), unique(client, k) as u64) },
     }
-}
-
-/// Returns a random column value in `0..count` or, one time in six, `None` for NULL.
-fn value_or_null(count: i64, rng: &mut Rng) -> Option<i64> {
-    (rng.below(6) != 0).then(|| rng.below(count as u64) as i64)
-}
-
-/// Picks the value that operation number `k` of `client` writes to the text column of `items`: the
-/// number from which a short string is generated, or occasionally `None` for NULL.
-fn text(client: u16, k: u64, rng: &mut Rng) -> Option<i64> {
-    (rng.below(12) != 0).then(|| text_number(rng.below(60), text_tag(client, k)))
-}
-
-/// Returns a number that makes the string written by operation `k` of `client` differ from the
-/// other strings in the run.
-fn text_tag(client: u16, k: u64) -> u64 {
-    (u64::from(client) << 12) | k
 }
 
 fn item_long_text(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     let max = *rng.choose(&[10_000, 10_000, TEXT_BYTES_MAX]).expect("not empty");
-    let text = text_number(rng.range(1_000, max), text_tag(client, k));
-    let row = rng.below(ITEM_ROWS as u64) as usize;
-    let item = Item { u: None, g: value_or_null(GROUPS, rng), t: Some(text) };
-    match rng.below(2) {
-        0 => Op::ItemInsert { row, item },
-        _ => Op::ItemUpdate { row, to: ItemChange::T(item.t) },
-    }
-}
-
-fn item_read(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    let by = match rng.below(5) {
-        0 | 1 => ItemKey::Row(rng.below(ITEM_ROWS as u64) as usize),
-        2 => ItemKey::U(rng.below(UNIQUES as u64) as i64),
-        _ => ItemKey::Group(rng.below(GROUPS as u64) as i64),
-    };
-    Op::ItemRead { by }
-}
-
-fn item_read_all(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::ItemRead { by: ItemKey::All }
-}
-
-fn read_inserted(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::ReadInserted
+    let t = text_number(rng.range(1_000, max), unique(client, k) as u64);
+    Op::ItemWrite { row: rng.below(ITEM_ROWS as u64) as usize, u: None, t }
 }
 
 fn batch_insert(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
@@ -360,71 +251,40 @@ fn batch_insert(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     Op::BatchInsert { batch: unique(client, k), rows: rng.range(1, max) }
 }
 
-fn batch_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::BatchRead
-}
-
-fn scratch_insert(client: u16, k: u64, _: u64, _: &mut Rng) -> Op {
-    Op::ScratchInsert { id: unique(client, k) }
-}
-
-fn scratch_read(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::ScratchRead
-}
-
-fn scratch_block(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::ScratchBlock { id: unique(client, k), pause_us: rng.below(20_000) as u32 }
-}
-
-/// Generates a random multi-statement message as operation number `k` of `client`, with row IDs
-/// that are disjoint from those of single inserts.
-fn message(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    let first = unique(client, 500_000 + k * MESSAGE_IDS as u64);
-    Op::Message { first, message: *rng.choose(&Message::ALL).expect("not empty") }
-}
-
 fn statistics(client: u16, k: u64, _: u64, _: &mut Rng) -> Op {
     Op::Statistics { id: unique(client, k) }
 }
 
-fn next_value(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::TakeNumber
+fn restock(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
+    let change = [ForeignKeyChange::AddParent, ForeignKeyChange::RemoveChildren];
+    let change = change[usize::from(rng.below(3) == 0)];
+    Op::Family { change: change(rng.below(RACE_PARENTS) as i64) }
 }
 
-fn foreign_key_change(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
-    let p = rng.below(PARENTS) as i64;
-    let change = match rng.below(8) {
-        0 | 1 => ForeignKeyChange::AddParent(p),
-        2 | 3 => ForeignKeyChange::RemoveParent(p),
-        4 => ForeignKeyChange::RemoveChildren(p),
-        _ => ForeignKeyChange::AddChild { id: unique(client, k), p },
+fn racing_block(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+    let action = match rng.below(8) {
+        0 | 1 => {
+            let (upserted, locked) = (rng.below(COUNTERS), COUNTERS + rng.below(COUNTERS));
+            RaceAction::Increment { upserted: upserted as i64, locked: locked as i64 }
+        }
+        // The other clients claim the same value at about the same time.
+        2 => RaceAction::Claim { id: unique(client, k), u: k as i64 / 8 },
+        _ => family_action(client, k, rng),
     };
-    Op::Family { change }
+    Op::Race { race: race(action, rng) }
 }
 
-fn orphans(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::Orphans
+fn race(action: RaceAction, rng: &mut Rng) -> Race {
+    Race { action, is_read_committed: rng.below(4) != 0, pause_us: 3_000, ddl: None }
 }
 
-fn snapshot(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {
-    Op::Snapshot
+fn family_action(client: u16, k: u64, rng: &mut Rng) -> RaceAction {
+    let (id, p) = (unique(client, k), rng.below(RACE_PARENTS) as i64);
+    if rng.below(2) == 0 { RaceAction::AddChild { id, p } } else { RaceAction::RemoveParent { p } }
 }
 
-fn schema(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    let change = match rng.below(22) {
-        0..3 => SchemaChange::CreateScratch,
-        3 => SchemaChange::DropScratch,
-        4 => SchemaChange::TruncateScratch,
-        5 => SchemaChange::AddColumn,
-        6 | 7 => SchemaChange::CreateIndex,
-        8 | 9 => SchemaChange::DropIndex,
-        10 | 11 => SchemaChange::CreateUnique,
-        12..15 => SchemaChange::CreateOnce,
-        15 | 16 => SchemaChange::DropOnce,
-        17 => SchemaChange::AlterLists,
-        18 => SchemaChange::AlterListsBack,
-        19 | 20 => SchemaChange::KeyInserted,
-        _ => SchemaChange::DropUnique,
-    };
-    Op::Schema { change }
+fn schema(_: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+    use SchemaChange::*;
+    let other = *rng.choose(&[CreateUnique, DropUnique, KeyInserted]).expect("not empty");
+    Op::Schema { change: [AlterLists, RewriteInserted, AlterListsBack, other][k as usize % 4] }
 }

@@ -15,14 +15,9 @@
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
-mod batched_statements;
-mod block_ddl;
-mod bulk_transaction;
 mod client;
 mod databases;
-mod ddl;
 pub mod expiry;
-mod exported_snapshot;
 pub mod feed;
 mod generate;
 pub mod greedy;
@@ -42,27 +37,25 @@ pub mod protocol;
 mod read_committed;
 mod session;
 pub mod shared;
-mod snapshot_read;
+mod snapshots;
 mod statistics;
 pub mod transaction;
 pub mod wire;
 
-pub use batched_statements::{MESSAGE_IDS, Message};
 pub use client::{Client, ClientAction, ClusterView, Input, Problem, RequestRecord, Wait};
 pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
-pub use generate::contended::{add_schema_changers, generate_contended, generate_probe};
+pub use generate::contended::{generate_contended, generate_probe};
 pub use generate::{
-    add_bulk_transactions, add_followers, generate_bulk, generate_canceler, generate_clients,
-    generate_fill, generate_sequence_fk_clients,
+    add_followers, generate_bulk, generate_canceler, generate_clients, generate_fill,
+    generate_sequence_fk_clients,
 };
 pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
-pub use op::{ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, Op, PAIRS, REGISTERS, SchemaChange};
+pub use op::{ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, Op, REGISTERS, SchemaChange};
 pub use operations::RESPONSE_NS_MAX;
 pub use pg::{PASSWORD, final_reads, final_writes};
 pub use protocol::{
     ENGINE_CHOICES, ReadOptions, Response, SessionOptions, SetupOption, TightLimit,
 };
-pub use read_committed::generate_race_clients;
 pub use session::{Interruption, Retries, SECOND_NS, Session, StreamEvent, TIMED_OUT};
 pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,

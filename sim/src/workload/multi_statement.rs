@@ -5,11 +5,12 @@ use std::fmt::Debug;
 use basalt_core::pgwire::client::{Reply, ServerError};
 
 use super::history::{BlockReads, Rows};
+use super::op::Op;
 use super::pg::Value;
 use super::protocol::{Response, TightLimit};
 
 /// A SQL statement with `$n` placeholders, and its parameters.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Statement {
     pub sql: &'static str,
     pub parameters: Vec<Value>,
@@ -49,14 +50,10 @@ pub trait MultiStatementOp: Debug {
     fn aborts_on_disconnect(&self) -> bool;
 
     /// Returns the reads so far, if this is a transaction block that has read anything.
-    fn block_reads(&self) -> Option<BlockReads> {
-        None
-    }
+    fn block_reads(&self) -> Option<BlockReads>;
 
     /// Returns the average pause before the next statement, in microseconds.
-    fn pause_us(&self) -> u32 {
-        0
-    }
+    fn pause_us(&self) -> u32;
 }
 
 const COMMIT: &str = "COMMIT";
@@ -74,6 +71,7 @@ pub const AMBIGUOUS_SQLSTATES: &[&str] = &["08006", "08007", "40003", "57P01"];
 /// stores the rows that it reads.
 #[derive(Debug)]
 pub struct ScriptedTransaction<S> {
+    op: Op,
     script: S,
     /// The index of the statement that is in flight or will be sent next.
     at: usize,
@@ -95,18 +93,6 @@ pub trait Script: Debug + 'static {
         Ok(())
     }
 
-    /// Returns whether some state of the data or the schema makes the script fail with this
-    /// SQLSTATE.
-    fn may_fail_with(&self, _code: &str) -> bool {
-        false
-    }
-
-    /// Returns whether the script continues, with [`Script::on_result`], after the statement at
-    /// index `at` has failed with the SQLSTATE `code`.
-    fn recovers_from(&self, _at: usize, _code: &str) -> bool {
-        false
-    }
-
     /// Returns the rows that the first `statements` statements have read, or `None` if they need no
     /// check unless the transaction commits.
     fn rows_after(&self, _statements: usize) -> Option<&Rows> {
@@ -125,8 +111,8 @@ pub trait Script: Debug + 'static {
 }
 
 impl<S: Script> ScriptedTransaction<S> {
-    pub fn start(script: S) -> Box<dyn MultiStatementOp> {
-        Box::new(ScriptedTransaction { script, at: 0, failure: None })
+    pub fn start(op: Op, script: S) -> Box<dyn MultiStatementOp> {
+        Box::new(ScriptedTransaction { op, script, at: 0, failure: None })
     }
 
     fn is_committing(&self) -> bool {
@@ -143,7 +129,7 @@ impl<S: Script> ScriptedTransaction<S> {
         let hit_limit = tight_limit.is_some() && ["53200", "54000"].contains(&code.as_str());
         let response = if self.is_committing() && AMBIGUOUS_SQLSTATES.contains(&code.as_str()) {
             Response::Unknown { code, message }
-        } else if self.script.may_fail_with(&code) {
+        } else if self.op.may_fail_with(&code) {
             Response::Failed { code, message, retry: false }
         } else if hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str()) {
             Response::Failed { code, message, retry: true }
@@ -177,9 +163,7 @@ impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
                 Some(error) => Err(format!("ROLLBACK failed: {error}")),
             };
         }
-        if let Some(error) = &reply.error
-            && !self.script.recovers_from(self.at, error.code())
-        {
+        if let Some(error) = &reply.error {
             return self.on_error(error, reply.status != b'I', tight_limit);
         }
         self.script.on_result(self.at, reply)?;

@@ -5,16 +5,13 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::batched_statements::Message;
 use super::databases::DatabaseAction;
-use super::exported_snapshot::NO_SUCH_SNAPSHOT;
 use super::read_committed::Race;
+use super::snapshots::NO_SUCH_SNAPSHOT;
 use super::transaction::Transaction;
 
 /// The number of rows in the `registers` table. Keys start at 0, and every value is initially 0.
 pub const REGISTERS: u64 = 12;
-/// The number of row pairs, which are always written together. Pair `p` is rows `2p` and `2p + 1`.
-pub const PAIRS: u64 = 4;
 /// The number of bank accounts. Each starts with a balance of `ACCOUNT_START`.
 pub const ACCOUNTS: u64 = 6;
 pub const ACCOUNT_START: i64 = 100;
@@ -22,9 +19,6 @@ pub const ACCOUNT_START: i64 = 100;
 pub const ITEM_ROWS: usize = 4;
 /// The maximum number of rows in a batch insert.
 pub const BATCH_ROWS_MAX: u64 = 100_000;
-/// The number of distinct non-NULL values of `items.u`. `GROUPS` is the same for `items.g`.
-pub const UNIQUES: i64 = 16;
-pub const GROUPS: i64 = 4;
 /// The maximum length of a text value. Texts are identified by a number; see [`text`].
 pub const TEXT_BYTES_MAX: u64 = 200_000;
 const TEXT_LENGTH_SHIFT: u32 = 24;
@@ -60,14 +54,6 @@ pub enum Op {
     ReadOneInserted {
         id: i64,
     },
-    /// Writes both rows of a pair in one statement. Values are unique, as for `Write`.
-    PairWrite {
-        pair: u64,
-        value: i64,
-    },
-    PairRead {
-        pair: u64,
-    },
     /// Transfers money between two accounts in one statement, or in a pipeline of two.
     Transfer {
         from: u64,
@@ -75,26 +61,17 @@ pub enum Op {
         amount: i64,
     },
     BankRead,
-    /// Inserts one of the client's rows into `items`. Its `u` may conflict with another client's
-    /// row.
-    ItemInsert {
+    /// Inserts or replaces one of the client's rows of `items`. The unique value `u` may conflict
+    /// with another row, and `t` is the number from which [`text`] generates a string.
+    ItemWrite {
         row: usize,
-        item: Item,
-    },
-    ItemUpdate {
-        row: usize,
-        to: ItemChange,
+        u: Option<i64>,
+        t: i64,
     },
     ItemDelete {
         row: usize,
     },
-    /// Deletes the client's `items` rows that have this value of `g`.
-    ItemDeleteGroup {
-        g: i64,
-    },
-    ItemRead {
-        by: ItemKey,
-    },
+    ItemRead,
     /// Inserts up to [`BATCH_ROWS_MAX`] rows in one statement, all tagged with the unique number
     /// `batch`.
     BatchInsert {
@@ -103,20 +80,12 @@ pub enum Op {
     },
     /// Counts the rows of each batch.
     BatchRead,
-    /// Inserts `rows` rows for this client into `bulk` in one statement, with IDs that follow
-    /// `first`.
-    BulkInsert {
-        first: i64,
-        rows: u64,
+    /// Updates all rows of `batch`, or deletes them and inserts them under other keys if `moves` is
+    /// set. Neither changes their count.
+    BatchRewrite {
+        batch: i64,
+        moves: bool,
     },
-    /// Increments the counter in all of the client's `bulk` rows.
-    BulkUpdate,
-    /// Deletes all of the client's `bulk` rows.
-    BulkDelete,
-    /// Reads the count of the client's `bulk` rows and the sum of their counters.
-    BulkRead,
-    /// Updates the client's `bulk` rows twice and then counts them, in one transaction.
-    BulkBlock,
     /// Calls `nextval` on a sequence.
     TakeNumber,
     /// Modifies one of two tables that are linked by a foreign key.
@@ -152,23 +121,6 @@ pub enum Op {
     Schema {
         change: SchemaChange,
     },
-    /// Inserts a row with a new ID into `scratch`, the table that DDL creates and drops.
-    ScratchInsert {
-        id: i64,
-    },
-    /// Reads all rows of `scratch`.
-    ScratchRead,
-    /// Reads `scratch`, inserts a row and reads it again, in one transaction.
-    ScratchBlock {
-        id: i64,
-        /// The average pause between the statements, in microseconds.
-        pause_us: u32,
-    },
-    /// Sends several statements in one message. Row IDs are unique, as for `Insert`.
-    Message {
-        first: i64,
-        message: Message,
-    },
     /// Cancels the statements of all other sessions in the cluster with `pid % 3 == part`, or
     /// terminates those sessions if `ends` is set.
     Cancel {
@@ -188,77 +140,26 @@ pub enum Op {
     Transaction(Transaction),
 }
 
-/// The non-key columns of an `items` row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Item {
-    /// The column with a unique constraint.
-    pub u: Option<i64>,
-    /// The column with a secondary index.
-    pub g: Option<i64>,
-    /// The value of the text column, represented by the number from which [`text`] generates the
-    /// string.
-    pub t: Option<i64>,
-}
-
-/// An assignment to one column of an `items` row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ItemChange {
-    U(Option<i64>),
-    G(Option<i64>),
-    T(Option<i64>),
-}
-
-/// The predicate and access path of a read of `items`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ItemKey {
-    /// Looks up one of the client's rows by primary key.
-    Row(usize),
-    U(i64),
-    Group(i64),
-    All,
-}
-
 /// A DDL statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SchemaChange {
-    CreateScratch,
-    DropScratch,
-    TruncateScratch,
-    AddColumn,
-    /// Creates the index on `items (g)`.
-    CreateIndex,
-    DropIndex,
-    /// Creates a unique index on `items` that no row can violate, because it includes the primary
-    /// key.
+    /// Creates a second unique index on `items`, which existing rows may violate.
     CreateUnique,
     DropUnique,
-    /// Creates a unique index on `items (g)`, which existing rows may violate.
-    CreateOnce,
-    DropOnce,
     /// Adds a column to `lists`. `AlterListsBack` drops it.
     AlterLists,
     AlterListsBack,
-    /// Makes `lists` a cold table. `ListsToMemory` moves it back.
-    ListsToDisk,
-    ListsToMemory,
+    RewriteInserted,
     /// Adds a primary key to `inserted` if it has none, which moves most rows to another bucket.
     KeyInserted,
 }
 
-/// A write to `parents` or to `children`, whose rows each reference a parent.
+/// A write after which a row of `parents` can get children, or be removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ForeignKeyChange {
     AddParent(i64),
-    RemoveParent(i64),
-    /// Inserts a child row with a new ID that references the parent `p`.
-    AddChild {
-        id: i64,
-        p: i64,
-    },
     RemoveChildren(i64),
 }
 
@@ -292,15 +193,11 @@ impl Op {
         let mark = i64::from(attempt) << ATTEMPT_SHIFT;
         match self {
             Op::Write { key, value } => Op::Write { key, value: value + mark },
-            Op::PairWrite { pair, value } => Op::PairWrite { pair, value: value + mark },
             Op::Insert { id } => Op::Insert { id: id + mark },
             Op::ExportSnapshot { name } => Op::ExportSnapshot { name: name + mark },
             Op::Statistics { id } => Op::Statistics { id: id + mark },
             Op::Notify { id } => Op::Notify { id: id + mark },
             Op::NotifyBlock { id, commits } => Op::NotifyBlock { id: id + mark, commits },
-            Op::ScratchInsert { id } => Op::ScratchInsert { id: id + mark },
-            Op::ScratchBlock { id, pause_us } => Op::ScratchBlock { id: id + mark, pause_us },
-            Op::Message { first, message } => Op::Message { first: first + mark, message },
             Op::BatchInsert { batch, rows } => Op::BatchInsert { batch: batch + mark, rows },
             Op::Database { number, action: DatabaseAction::Insert { id } } => {
                 Op::Database { number, action: DatabaseAction::Insert { id: id + mark } }
@@ -324,17 +221,14 @@ impl Op {
                 | Op::StaleRead { .. }
                 | Op::ReadInserted
                 | Op::ReadOneInserted { .. }
-                | Op::PairRead { .. }
                 | Op::BankRead
-                | Op::ItemRead { .. }
+                | Op::ItemRead
                 | Op::BatchRead
-                | Op::BulkRead
                 | Op::Orphans
                 | Op::Snapshot
                 | Op::ExportSnapshot { .. }
                 | Op::ImportSnapshot
                 | Op::Listen
-                | Op::ScratchRead
                 | Op::Statistics { .. }
                 | Op::Cancel { .. }
         )
@@ -345,8 +239,6 @@ impl Op {
         matches!(
             self,
             Op::Transaction(_)
-                | Op::ScratchBlock { .. }
-                | Op::BulkBlock
                 | Op::Race { .. }
                 | Op::Snapshot
                 | Op::ExportSnapshot { .. }
@@ -359,20 +251,14 @@ impl Op {
 
     /// Returns whether the operation's result is reported as rows rather than as a row count.
     pub fn returns_rows(self) -> bool {
-        self.is_read()
-            || self.is_multi_statement()
-            || matches!(self, Op::Message { .. } | Op::TakeNumber)
+        self.is_read() || self.is_multi_statement() || self == Op::TakeNumber
     }
 
     /// Returns whether the operation only deletes rows.
     pub fn deletes(self) -> bool {
-        use ForeignKeyChange::{RemoveChildren, RemoveParent};
         matches!(
             self,
-            Op::ItemDelete { .. }
-                | Op::ItemDeleteGroup { .. }
-                | Op::BulkDelete
-                | Op::Family { change: RemoveParent(_) | RemoveChildren(_) }
+            Op::ItemDelete { .. } | Op::Family { change: ForeignKeyChange::RemoveChildren(_) }
         )
     }
 
@@ -380,20 +266,8 @@ impl Op {
     /// version.
     pub fn needs_memory(self) -> bool {
         match self {
-            Op::Schema { change } => {
-                matches!(
-                    change,
-                    SchemaChange::CreateIndex
-                        | SchemaChange::CreateUnique
-                        | SchemaChange::CreateOnce
-                        | SchemaChange::AlterLists
-                        // Dropping a column rewrites every row.
-                        | SchemaChange::AlterListsBack
-                        | SchemaChange::ListsToDisk
-                        | SchemaChange::ListsToMemory
-                        | SchemaChange::KeyInserted
-                )
-            }
+            // All other changes may rewrite every row.
+            Op::Schema { change } => change != SchemaChange::DropUnique,
             _ => !self.is_read() && !self.deletes(),
         }
     }
@@ -403,7 +277,6 @@ impl Op {
     pub fn observing_read(self) -> Option<Op> {
         match self {
             Op::Write { key, .. } => Some(Op::Read { key }),
-            Op::PairWrite { pair, .. } => Some(Op::PairRead { pair }),
             Op::Insert { id } => Some(Op::ReadOneInserted { id }),
             _ => None,
         }
@@ -416,21 +289,14 @@ impl Op {
             Op::Write { .. }
             | Op::Insert { .. }
             | Op::Notify { .. }
-            | Op::ItemInsert { .. }
-            | Op::ScratchInsert { .. }
+            | Op::ItemWrite { .. }
             | Op::Database { action: DatabaseAction::Insert { .. }, .. }
-            | Op::Family {
-                change: ForeignKeyChange::AddParent(_) | ForeignKeyChange::AddChild { .. },
-            } => 1..=1,
-            Op::PairWrite { .. } | Op::Transfer { .. } => 2..=2,
-            Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows..=rows,
-            Op::BulkUpdate
-            | Op::BulkDelete
+            | Op::Family { change: ForeignKeyChange::AddParent(_) } => 1..=1,
+            Op::Transfer { .. } => 2..=2,
+            Op::BatchInsert { rows, .. } => rows..=rows,
+            Op::BatchRewrite { .. }
             | Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => 0..=u64::MAX,
-            Op::ItemUpdate { .. }
-            | Op::ItemDelete { .. }
-            | Op::Family { change: ForeignKeyChange::RemoveParent(_) } => 0..=1,
-            Op::ItemDeleteGroup { .. } => 0..=ITEM_ROWS as u64,
+            Op::ItemDelete { .. } => 0..=1,
             _ => 0..=0,
         }
     }
@@ -439,15 +305,12 @@ impl Op {
     pub fn rows_added(self) -> u64 {
         match self {
             Op::Insert { .. }
-            | Op::ItemInsert { .. }
-            | Op::ScratchInsert { .. }
-            | Op::ScratchBlock { .. }
+            | Op::ItemWrite { .. }
             | Op::Race { .. }
             | Op::Notify { .. }
             | Op::NotifyBlock { .. }
             | Op::Family { .. } => 1,
-            Op::Message { message, .. } => message.committed_ids(0).len() as u64,
-            Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows,
+            Op::BatchInsert { rows, .. } => rows,
             _ => 0,
         }
     }
@@ -455,20 +318,9 @@ impl Op {
     /// Returns the length of the text that the operation may store, in bytes.
     pub fn text_bytes(self) -> u64 {
         match self {
-            Op::ItemInsert { item: Item { t: Some(text), .. }, .. }
-            | Op::ItemUpdate { to: ItemChange::T(Some(text)), .. } => {
-                (text >> TEXT_LENGTH_SHIFT) as u64
-            }
+            Op::ItemWrite { t, .. } => (t >> TEXT_LENGTH_SHIFT) as u64,
             _ => 0,
         }
-    }
-
-    /// Returns whether the operation uses the `bulk` table.
-    pub fn is_bulk(self) -> bool {
-        matches!(
-            self,
-            Op::BulkInsert { .. } | Op::BulkUpdate | Op::BulkDelete | Op::BulkRead | Op::BulkBlock
-        )
     }
 
     /// Returns whether the operation needs the sequence or the foreign key tables.
@@ -491,41 +343,16 @@ impl Op {
     /// `code`.
     pub fn may_fail_with(self, code: &str) -> bool {
         match self {
-            Op::ItemInsert { .. }
-            | Op::ItemUpdate { to: ItemChange::U(_) | ItemChange::G(_), .. } => code == "23505",
-            Op::ScratchInsert { .. } | Op::ScratchRead | Op::ScratchBlock { .. } => code == "42P01",
+            Op::ItemWrite { .. } | Op::Schema { change: SchemaChange::CreateUnique } => {
+                code == "23505"
+            }
             Op::Family { change: ForeignKeyChange::AddParent(_) } => code == "23505",
-            Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => false,
-            Op::Family { .. } => code == "23503",
             Op::Race { race } => race.may_fail_with(code),
             Op::Database { action, .. } => action.may_fail_with(code),
             Op::ImportSnapshot => code == NO_SUCH_SNAPSHOT,
-            Op::BulkBlock | Op::Snapshot => matches!(code, "40001" | "40P01"),
-            Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,
-            Op::Schema { change } => code == change.expected_sqlstate(),
+            Op::Schema { change: SchemaChange::KeyInserted } => code == "42P16",
             Op::Transaction(transaction) => transaction.may_fail_with(code),
-            // The statements run as one transaction, which can conflict.
-            Op::Message { .. } => matches!(code, "40001" | "40P01"),
             _ => false,
-        }
-    }
-}
-
-/// The SQLSTATE for adding a primary key to a table that already has one.
-pub const DUPLICATE_PRIMARY_KEY: &str = "42P16";
-
-impl SchemaChange {
-    /// Returns the SQLSTATE that this statement fails with if the object to create already exists
-    /// or the object to change does not.
-    pub fn expected_sqlstate(self) -> &'static str {
-        match self {
-            SchemaChange::CreateScratch
-            | SchemaChange::CreateIndex
-            | SchemaChange::CreateUnique
-            | SchemaChange::CreateOnce => "42P07",
-            SchemaChange::KeyInserted => DUPLICATE_PRIMARY_KEY,
-            SchemaChange::DropIndex | SchemaChange::DropUnique | SchemaChange::DropOnce => "42704",
-            _ => "42P01",
         }
     }
 }

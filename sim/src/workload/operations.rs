@@ -12,7 +12,6 @@ use std::rc::Rc;
 use basalt_core::pgwire::client::{self, ClientEvent, Login};
 use basalt_core::runtime::Rng;
 
-use super::batched_statements::Message;
 use super::client::{Client, ClientAction, Problem, RequestRecord, Wait};
 use super::databases::{self, DatabaseAction, UNDEFINED_DATABASE};
 use super::history::{Entry, History, Outcome};
@@ -372,8 +371,7 @@ impl Runner {
         }
         let is_one_message =
             |op: &Op| !op.is_multi_statement() && !matches!(op, Op::Database { .. });
-        let can_follow =
-            |pair: &&[Op]| pair.iter().all(is_one_message) && !may_leave_aborted_block(pair[0]);
+        let can_follow = |pair: &&[Op]| pair.iter().all(is_one_message);
         let more = self.session.rng.range(1, PIPELINE_MAX - 1) as usize;
         1 + ops.windows(2).take_while(can_follow).take(more).count()
     }
@@ -540,7 +538,6 @@ impl Runner {
 /// Returns whether a client opens a new connection after `response` to `op`, which is at index
 /// `at`. `retried` is the number of the attempt if another one follows.
 fn reconnects(op: Op, at: usize, response: &Response, retried: Option<u32>) -> bool {
-    let has_failed = matches!(response, Response::Failed { .. } | Response::Unknown { .. });
     // The other instances must have the same catalog.
     let switches = matches!(op, Op::Schema { .. }) && at.is_multiple_of(2);
     // The connection is often kept after an error, to test that it remains usable.
@@ -548,7 +545,7 @@ fn reconnects(op: Op, at: usize, response: &Response, retried: Option<u32>) -> b
         Response::Unknown { .. } => at.is_multiple_of(2),
         _ => retried.is_some_and(|attempt| attempt % 3 == 2),
     };
-    switches || gives_up || has_failed && retried.is_none() && may_leave_aborted_block(op)
+    switches || gives_up
 }
 
 /// Converts the response to `op` into a history outcome. Fails if `op` cannot have such a response.
@@ -563,10 +560,4 @@ fn outcome(op: Op, response: Response) -> Result<Outcome, String> {
         Response::Unknown { code, message } => Ok(Outcome::Info(format!("{code} {message}"))),
         other => Err(format!("unexpected response to {op:?}: {other:?}")),
     }
-}
-
-/// Returns whether `op` can leave the session in an aborted transaction block, in which later
-/// statements fail.
-fn may_leave_aborted_block(op: Op) -> bool {
-    matches!(op, Op::Message { message: Message::FailsAfterCommit, .. })
 }

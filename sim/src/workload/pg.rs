@@ -4,15 +4,12 @@
 //! |---|---|---|
 //! | `registers` | `k` from 0, `v` = 0 | single-row writes and reads |
 //! | `inserted` | none | insert-only rows |
-//! | `pairs` | `k` from 0, `v` = 0 | two rows written by one statement |
 //! | `accounts` | `k` from 0, `v` = 100 | a constant total balance |
-//! | `items` | none; `k` = client · 1,000 + row | unique, indexed and text columns; in one replica set or sharded |
-//! | `batches` | none | many rows inserted by one statement |
-//! | `bulk` | none | thousands of rows per client, updated together; created only if needed |
+//! | `items` | none; `k` = client · 1,000 + row | a unique column and long texts; global or sharded |
+//! | `batches` | none | many rows that one statement inserts or rewrites |
 //! | `parents`, `children` | none | a foreign key |
 //! | `counters`, `claims` | three counters | races at READ COMMITTED |
 //! | `events` | none | one row per notification |
-//! | `scratch` | does not exist | a table that is created and dropped during the run |
 //! | `lists` | `id` from 0, `items` empty | list-append transactions, which also add rows |
 //!
 //! One client in four uses the simple query protocol, and the other three use the extended
@@ -25,22 +22,17 @@ use basalt_core::pgwire::client::{self, Reply, ServerError};
 use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
-use super::bulk_transaction::{self, BulkScript};
 use super::databases;
-use super::ddl::ScratchScript;
-use super::exported_snapshot::{ExportScript, ImportScript};
 use super::history::BlockReads;
 use super::multi_statement::{
     AMBIGUOUS_SQLSTATES, MultiStatementOp, ScriptedTransaction, Statement, TRANSIENT_SQLSTATES,
 };
 use super::notifications::{self, ListenScript, NotifyScript};
-use super::op::{
-    ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, Item,
-    ItemChange, ItemKey, Op, PAIRS, REGISTERS, SchemaChange, text,
-};
+use super::op::ForeignKeyChange::{AddParent, RemoveChildren};
+use super::op::{ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, Op, REGISTERS, SchemaChange, text};
 use super::protocol::{Response, SessionOptions, SetupOption, TightLimit};
 use super::read_committed::{self, RaceScript};
-use super::snapshot_read::SnapshotScript;
+use super::snapshots::{ImportScript, SnapshotScript};
 use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
 use super::wire::{StatementCache, annotate};
@@ -71,6 +63,8 @@ pub struct Codec {
 
 /// The row limit for the first part of a result that is fetched in two parts.
 const FIRST_PART_ROWS: i32 = 2;
+/// The number of rows up to which a batch is inserted by one execution per row.
+const PIPELINED_ROWS_MAX: u64 = 8;
 
 /// The value of a statement parameter.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -126,13 +120,11 @@ pub fn setup_steps(extras: &[SetupOption]) -> Vec<&'static str> {
 
 /// Returns the final reads, which cover all data that clients may have written.
 pub fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
-    let pairs = (0..PAIRS).map(|pair| Op::PairRead { pair });
     let registers = (0..REGISTERS).map(|key| Op::Read { key });
-    let items = Op::ItemRead { by: ItemKey::All };
     let lists = Op::Transaction(Transaction::autocommit(0, Step::ReadAll));
-    let all = [Op::ReadInserted, Op::BankRead, Op::BatchRead, items, lists];
+    let all = [Op::ReadInserted, Op::BankRead, Op::BatchRead, Op::ItemRead, lists];
     let orphans = extras.contains(&SetupOption::SequenceAndForeignKey).then_some(Op::Orphans);
-    registers.chain(pairs).chain(all).chain(orphans).collect()
+    registers.chain(all).chain(orphans).collect()
 }
 
 /// Returns the operations with which a client verifies that an instance is writable after healing,
@@ -140,17 +132,15 @@ pub fn final_reads(extras: &[SetupOption]) -> Vec<Op> {
 /// one of the clients sets `changes_schema`.
 pub fn final_writes(client: u32, key: u64, value: i64, changes_schema: bool) -> Vec<Op> {
     let (from, to) = (key % ACCOUNTS, (key + 1) % ACCOUNTS);
-    // NULL values cannot violate a unique constraint.
-    let item = Item { u: None, g: None, t: None };
     let append = Step::Append((key % u64::from(SETUP_LISTS)) as u8);
     let append =
         Transaction::autocommit(FIRST_FINAL_ELEMENT + client * ELEMENTS_PER_CLIENT, append);
     let change = changes_schema.then_some(Op::Schema { change: SchemaChange::AlterLists });
     let writes = [
         Op::Write { key, value },
-        Op::PairWrite { pair: key % PAIRS, value },
         Op::Transfer { from, to, amount: 1 },
-        Op::ItemInsert { row: 0, item },
+        // NULL cannot violate a unique constraint.
+        Op::ItemWrite { row: 0, u: None, t: 0 },
         Op::Transaction(append),
         Op::Read { key },
     ];
@@ -171,21 +161,11 @@ impl Codec {
 
     /// Appends the first message of `op` to `out`.
     pub fn encode(&mut self, op: Op, out: &mut BytesMut) {
-        if let Op::Message { first, message } = op {
-            self.last_sql = "";
-            message.encode(first, self.client.is_multiple_of(4), out);
-        } else if let Op::Transfer { from, to, amount } = op
-            && amount % 2 == 0
-            && !self.client.is_multiple_of(4)
-        {
-            // The server commits such a pipeline together with its batch. The order of the keys
-            // avoids deadlocks.
-            let mut changes = [[from as i64, -amount], [to as i64, amount]];
-            changes.sort_unstable();
-            self.last_sql = "UPDATE accounts SET v = v + $2 WHERE k = $1";
-            client::parse(out, "", self.last_sql, &[]);
-            for change in changes {
-                let parameters = change.map(|number| Some(number.to_string().into())).into();
+        if let Some((sql, executions)) = pipeline(op).filter(|_| !self.client.is_multiple_of(4)) {
+            self.last_sql = sql;
+            client::parse(out, "", sql, &[]);
+            for numbers in executions {
+                let parameters = numbers.map(|number| Some(number.to_string().into())).into();
                 client::bind(out, client::BindRequest { parameters, ..Default::default() });
                 client::execute(out, "", 0);
             }
@@ -296,6 +276,24 @@ impl Codec {
     }
 }
 
+/// Returns a statement and the parameters of its executions, if `op` can be sent as a pipeline with
+/// one `Sync`. The server combines such executions, and commits them together.
+fn pipeline(op: Op) -> Option<(&'static str, Vec<[i64; 2]>)> {
+    match op {
+        Op::Transfer { from, to, amount } if amount % 2 == 0 => {
+            // The order of the keys avoids deadlocks.
+            let mut changes = vec![[from as i64, -amount], [to as i64, amount]];
+            changes.sort_unstable();
+            Some(("UPDATE accounts SET v = v + $2 WHERE k = $1", changes))
+        }
+        Op::BatchInsert { batch, rows: rows @ ..=PIPELINED_ROWS_MAX } => {
+            let rows = (1..=rows as i64).map(|n| [batch * BATCH_IDS + n, batch]);
+            Some(("INSERT INTO batches (id, b) VALUES ($1, $2)", rows.collect()))
+        }
+        _ => None,
+    }
+}
+
 /// The SQLSTATE of a statement that was canceled or timed out.
 pub const QUERY_CANCELED: &str = "57014";
 
@@ -311,17 +309,17 @@ fn start_multi_statement(
             Box::new(TransactionDriver::new(transaction).read_only_if_possible())
         }
         Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
-        Op::ScratchBlock { id, pause_us } => {
-            ScriptedTransaction::start(ScratchScript::new(id, pause_us))
+        Op::Race { race } => ScriptedTransaction::start(op, RaceScript::new(race)),
+        Op::Snapshot => ScriptedTransaction::start(op, SnapshotScript::private(client)),
+        Op::ExportSnapshot { name } => {
+            ScriptedTransaction::start(op, SnapshotScript::exported(name))
         }
-        Op::BulkBlock => ScriptedTransaction::start(BulkScript::new(client)),
-        Op::Race { race } => ScriptedTransaction::start(RaceScript::new(race)),
-        Op::Snapshot => ScriptedTransaction::start(SnapshotScript::new(client)),
-        Op::ExportSnapshot { name } => ScriptedTransaction::start(ExportScript::new(name)),
-        Op::ImportSnapshot => ScriptedTransaction::start(ImportScript::default()),
-        Op::NotifyBlock { id, commits } => ScriptedTransaction::start(NotifyScript { id, commits }),
-        Op::Statistics { id } => ScriptedTransaction::start(StatisticsScript { id }),
-        Op::Listen => ScriptedTransaction::start(ListenScript::default()),
+        Op::ImportSnapshot => ScriptedTransaction::start(op, ImportScript::default()),
+        Op::NotifyBlock { id, commits } => {
+            ScriptedTransaction::start(op, NotifyScript { id, commits })
+        }
+        Op::Statistics { id } => ScriptedTransaction::start(op, StatisticsScript { id }),
+        Op::Listen => ScriptedTransaction::start(op, ListenScript::default()),
         other => unreachable!("{other:?} is a single request"),
     }
 }
@@ -330,9 +328,9 @@ fn start_multi_statement(
 pub const PASSWORD: &str = "Simulated1";
 
 /// The tables that [`SetupOption::GlobalTables`] affects.
-const GLOBAL_TABLES: [&str; 6] = ["lists", "accounts", "pairs", "parents", "counters", "claims"];
+const GLOBAL_TABLES: [&str; 5] = ["lists", "accounts", "parents", "counters", "claims"];
 /// The tables that [`SetupOption::ColdTables`] affects. The foreign keys then cross tiers.
-const COLD_TIER_TABLES: [&str; 6] = ["lists", "accounts", "batches", "parents", "claims", "bulk"];
+const COLD_TIER_TABLES: [&str; 5] = ["lists", "accounts", "batches", "parents", "claims"];
 
 /// The setup statements, each with the option that enables it, or `None` if it always runs. Every
 /// statement is safe to retry.
@@ -348,28 +346,23 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     };
     let lists: Vec<String> =
         (0..SETUP_LISTS).map(|key| format!("({key}, {}, '')", group_of(key))).collect();
-    let items = "CREATE TABLE IF NOT EXISTS items (k BIGINT PRIMARY KEY, u BIGINT UNIQUE, g BIGINT, t TEXT)";
+    let items = "CREATE TABLE IF NOT EXISTS items (k BIGINT PRIMARY KEY, u BIGINT UNIQUE, t TEXT)";
     let always = vec![
         format!("ALTER USER admin WITH PASSWORD '{PASSWORD}'"),
         table("registers"),
-        table("pairs"),
         table("accounts"),
         "CREATE TABLE IF NOT EXISTS inserted (id BIGINT PRIMARY KEY)".to_owned(),
         "CREATE TABLE IF NOT EXISTS batches (id BIGINT PRIMARY KEY, b BIGINT NOT NULL)".to_owned(),
         format!("{items} DISTRIBUTED GLOBALLY"),
-        "CREATE INDEX IF NOT EXISTS items_g ON items (g)".to_owned(),
         "CREATE TABLE IF NOT EXISTS lists (id BIGINT PRIMARY KEY, g BIGINT NOT NULL, items TEXT NOT NULL)"
             .to_owned(),
         fill("registers", &mut (0..REGISTERS as i64), 0),
-        fill("pairs", &mut (0..PAIRS as i64 * 2), 0),
         fill("accounts", &mut (0..ACCOUNTS as i64), ACCOUNT_START),
         format!("INSERT INTO lists (id, g, items) VALUES {}", lists.join(", ")),
         "CREATE INDEX IF NOT EXISTS lists_g ON lists (g) INCLUDE (items)".to_owned(),
     ];
-    let bulk = "CREATE TABLE IF NOT EXISTS bulk (id BIGINT PRIMARY KEY, c BIGINT NOT NULL, n BIGINT NOT NULL)";
     let some = [
-        (SetupOption::Bulk, bulk),
-        (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS bulk_c ON bulk (c) INCLUDE (n)"),
+        (SetupOption::Bulk, "CREATE INDEX IF NOT EXISTS batches_b ON batches (b)"),
         (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS numbers"),
         (SetupOption::SequenceAndForeignKey, "CREATE SEQUENCE IF NOT EXISTS cached CACHE 3"),
         (
@@ -427,7 +420,7 @@ fn with_clause(step: &str, tables: &[&str], clause: &str) -> Option<String> {
 /// Returns the setup statement that makes `table` a cold table.
 fn make_cold(table: &str) -> String {
     match table {
-        "scratch" => "ALTER ROLE admin SET default_table_access_method = vinyl".to_owned(),
+        "others" => "ALTER ROLE admin SET default_table_access_method = vinyl".to_owned(),
         _ => format!("ALTER TABLE IF EXISTS {table} SET ACCESS METHOD vinyl"),
     }
 }
@@ -446,47 +439,34 @@ pub fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::Insert { id } => (databases::INSERT, vec![id]),
         Op::ReadInserted => (databases::READ, vec![]),
         Op::ReadOneInserted { id } => ("SELECT id FROM inserted WHERE id = $1", vec![id]),
-        Op::PairWrite { pair, value } => (
-            "UPDATE pairs SET v = $3 WHERE k IN ($1, $2)",
-            vec![pair as i64 * 2, pair as i64 * 2 + 1, value],
-        ),
-        Op::PairRead { pair } => (
-            // The scalar subquery raises an error if the two values differ.
-            "SELECT k, v FROM pairs WHERE v = (SELECT DISTINCT v FROM pairs WHERE k IN ($1, $2)) \
-             AND k IN ($1, $2) ORDER BY k",
-            vec![pair as i64 * 2, pair as i64 * 2 + 1],
-        ),
         Op::Transfer { from, to, amount } => (
             "UPDATE accounts SET v = CASE WHEN k = $1 THEN v - $3 ELSE v + $3 END \
              WHERE k IN ($1, $2)",
             vec![from as i64, to as i64, amount],
         ),
         Op::BankRead => ("SELECT k, v FROM accounts ORDER BY k", vec![]),
-        Op::ItemInsert { row, item } => return insert_item(first_key + row as i64, item),
-        Op::ItemUpdate { row, to } => return update_item(first_key + row as i64, to),
+        Op::ItemWrite { row, u, t } => {
+            let sql = "INSERT INTO items (k, u, t) VALUES ($1, $2, $3) \
+                       ON CONFLICT (k) DO UPDATE SET u = excluded.u, t = excluded.t";
+            return (sql, vec![(first_key + row as i64).into(), u.into(), Value::Text(text(t))]);
+        }
         Op::ItemDelete { row } => ("DELETE FROM items WHERE k = $1", vec![first_key + row as i64]),
-        Op::ItemDeleteGroup { g } => (
-            "DELETE FROM items WHERE g = $1 AND k >= $2 AND k < $3",
-            vec![g, first_key, first_key + KEYS_PER_CLIENT],
-        ),
-        Op::ItemRead { by } => read_items(first_key, by),
+        Op::ItemRead => ("SELECT k, u, t FROM items ORDER BY k", vec![]),
         Op::BatchInsert { batch, rows } => (
             "INSERT INTO batches (id, b) SELECT $1::BIGINT + n, $2::BIGINT \
              FROM generate_series(1, $3::BIGINT) AS s(n)",
             vec![batch * BATCH_IDS, batch, rows as i64],
         ),
         Op::BatchRead => ("SELECT b, count(*) FROM batches GROUP BY b ORDER BY b", vec![]),
-        Op::BulkInsert { first, rows } => (
-            "INSERT INTO bulk (id, c, n) SELECT $1::BIGINT + i, $2::BIGINT, 0 \
-             FROM generate_series(1, $3::BIGINT) AS s(i)",
-            vec![first, client.into(), rows as i64],
+        Op::BatchRewrite { batch, moves: false } => {
+            ("UPDATE batches SET b = b WHERE b = $1", vec![batch])
+        }
+        Op::BatchRewrite { batch, moves: true } => (
+            "WITH moved AS (DELETE FROM batches WHERE b = $1 RETURNING id, b) \
+             INSERT INTO batches (id, b) SELECT -id, b FROM moved",
+            vec![batch],
         ),
-        Op::BulkUpdate => (bulk_transaction::UPDATE, vec![client.into()]),
-        Op::BulkDelete => ("DELETE FROM bulk WHERE c = $1", vec![client.into()]),
-        Op::BulkRead => (bulk_transaction::READ, vec![client.into()]),
         Op::Schema { change } => return (schema(change), vec![]),
-        Op::ScratchInsert { id } => ("INSERT INTO scratch (id) VALUES ($1)", vec![id]),
-        Op::ScratchRead => ("SELECT id FROM scratch ORDER BY id", vec![]),
         Op::Cancel { part, ends: false } => (
             "SELECT count(*) FROM pg_stat_activity \
              WHERE pid <> pg_backend_pid() AND pid % 3 = $1 AND pg_cancel_backend(pid)",
@@ -504,7 +484,8 @@ pub fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
             ("SELECT nextval('numbers'), pg_sequence_last_value('numbers')", vec![])
         }
         Op::TakeNumber => ("SELECT nextval('numbers')", vec![]),
-        Op::Family { change } => foreign_key_statement(change),
+        Op::Family { change: AddParent(p) } => ("INSERT INTO parents (p) VALUES ($1)", vec![p]),
+        Op::Family { change: RemoveChildren(p) } => ("DELETE FROM children WHERE p = $1", vec![p]),
         Op::Orphans => (
             "SELECT count(*) FROM children c LEFT JOIN parents p ON p.p = c.p \
              WHERE p.p IS NULL AND NOT EXISTS (SELECT FROM counters WHERE k = -1)",
@@ -512,17 +493,7 @@ pub fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         ),
         Op::Database { number, action } => databases::statement(number, action),
         Op::Notify { id } => (notifications::NOTIFY, vec![id]),
-        Op::Transaction(_)
-        | Op::ExportSnapshot { .. }
-        | Op::ImportSnapshot
-        | Op::NotifyBlock { .. }
-        | Op::Listen
-        | Op::ScratchBlock { .. }
-        | Op::BulkBlock
-        | Op::Race { .. }
-        | Op::Snapshot
-        | Op::Statistics { .. }
-        | Op::Message { .. } => unreachable!("not a single-statement operation"),
+        _ => unreachable!("{op:?} has several statements"),
     };
     (sql, parameters.into_iter().map(Value::from).collect())
 }
@@ -530,62 +501,14 @@ pub fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
 /// The size of each batch's ID range. A batch's row IDs start at its number times this value.
 const BATCH_IDS: i64 = BATCH_ROWS_MAX as i64 + 1;
 
-fn insert_item(key: i64, Item { u, g, t }: Item) -> (&'static str, Vec<Value>) {
-    let sql = "INSERT INTO items (k, u, g, t) VALUES ($1, $2, $3, $4)";
-    (sql, vec![key.into(), u.into(), g.into(), t.map_or(Value::Null, |t| Value::Text(text(t)))])
-}
-
-fn update_item(key: i64, to: ItemChange) -> (&'static str, Vec<Value>) {
-    let (sql, value) = match to {
-        ItemChange::U(u) => ("UPDATE items SET u = $2 WHERE k = $1", u.into()),
-        ItemChange::G(g) => ("UPDATE items SET g = $2 WHERE k = $1", g.into()),
-        ItemChange::T(t) => (
-            "UPDATE items SET t = $2 WHERE k = $1",
-            t.map_or(Value::Null, |t| Value::Text(text(t))),
-        ),
-    };
-    (sql, vec![key.into(), value])
-}
-
-fn read_items(first_key: i64, by: ItemKey) -> (&'static str, Vec<i64>) {
-    match by {
-        ItemKey::Row(row) => {
-            ("SELECT k, u, g, t FROM items WHERE k = $1", vec![first_key + row as i64])
-        }
-        ItemKey::U(u) => ("SELECT k, u, g, t FROM items WHERE u = $1 ORDER BY k", vec![u]),
-        ItemKey::Group(g) => ("SELECT k, u, g, t FROM items WHERE g = $1 ORDER BY k", vec![g]),
-        ItemKey::All => ("SELECT k, u, g, t FROM items ORDER BY k", vec![]),
-    }
-}
-
-fn foreign_key_statement(change: ForeignKeyChange) -> (&'static str, Vec<i64>) {
-    match change {
-        ForeignKeyChange::AddParent(p) => ("INSERT INTO parents (p) VALUES ($1)", vec![p]),
-        ForeignKeyChange::RemoveParent(p) => ("DELETE FROM parents WHERE p = $1", vec![p]),
-        ForeignKeyChange::AddChild { id, p } => {
-            ("INSERT INTO children (id, p) VALUES ($1, $2)", vec![id, p])
-        }
-        ForeignKeyChange::RemoveChildren(p) => ("DELETE FROM children WHERE p = $1", vec![p]),
-    }
-}
-
 fn schema(change: SchemaChange) -> &'static str {
     match change {
-        SchemaChange::CreateScratch => "CREATE TABLE scratch (id BIGINT PRIMARY KEY)",
-        SchemaChange::DropScratch => "DROP TABLE scratch",
-        SchemaChange::TruncateScratch => "TRUNCATE scratch",
-        SchemaChange::AddColumn => "ALTER TABLE scratch ADD COLUMN IF NOT EXISTS note TEXT",
-        SchemaChange::CreateIndex => "CREATE INDEX items_g ON items (g)",
-        SchemaChange::DropIndex => "DROP INDEX items_g",
-        SchemaChange::CreateUnique => "CREATE UNIQUE INDEX items_k_u ON items (k, u)",
-        SchemaChange::DropUnique => "DROP INDEX items_k_u",
-        SchemaChange::CreateOnce => "CREATE UNIQUE INDEX items_g_once ON items (g)",
-        SchemaChange::DropOnce => "DROP INDEX items_g_once",
+        SchemaChange::CreateUnique => "CREATE UNIQUE INDEX IF NOT EXISTS halves ON items ((u / 2))",
+        SchemaChange::DropUnique => "DROP INDEX IF EXISTS halves",
         SchemaChange::AlterLists => "ALTER TABLE lists ADD COLUMN IF NOT EXISTS note TEXT",
+        SchemaChange::RewriteInserted => "ALTER TABLE inserted ALTER id TYPE BIGINT USING id + 0",
         SchemaChange::KeyInserted => "ALTER TABLE inserted ADD PRIMARY KEY (id)",
         SchemaChange::AlterListsBack => "ALTER TABLE lists DROP COLUMN IF EXISTS note",
-        SchemaChange::ListsToDisk => "ALTER TABLE lists SET ACCESS METHOD vinyl",
-        SchemaChange::ListsToMemory => "ALTER TABLE lists SET ACCESS METHOD memtx",
     }
 }
 
@@ -600,27 +523,20 @@ pub fn inline(sql: &str, parameters: &[Value]) -> String {
 }
 
 fn interpret_reply(op: Op, reply: &Reply, tight: Option<TightLimit>) -> Result<Response, String> {
-    if let Op::Message { message, .. } = op {
-        return message.interpret_reply(reply, tight);
-    }
     if let Some(error) = &reply.error {
         return classify_error(op, error, tight);
     }
     match op {
         _ if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
         _ if op.is_ddl() => Ok(Response::Done { rows: 0 }),
-        Op::Transfer { .. } if reply.results.len() > 1 => {
-            let is_update = |end: &client::ResultEnd| match end {
-                client::ResultEnd::Complete(tag) => tag == "UPDATE 1",
-                _ => false,
-            };
-            let rows = reply.results.iter().filter(|result| is_update(&result.end)).count();
-            Ok(Response::Done { rows: rows as u64 })
-        }
+        // A pipeline has one result for each of its statements.
         _ => {
-            let tag = reply.tag().unwrap_or_default();
-            let count = tag.rsplit(' ').next().and_then(|word| word.parse().ok());
-            count.map(|rows| Response::Done { rows }).ok_or(format!("a write ended with {tag:?}"))
+            let count = |end: &client::ResultEnd| match end {
+                client::ResultEnd::Complete(tag) => tag.rsplit(' ').next()?.parse::<u64>().ok(),
+                _ => None,
+            };
+            let rows: Option<u64> = reply.results.iter().map(|result| count(&result.end)).sum();
+            rows.map(|rows| Response::Done { rows }).ok_or(format!("a write ended with {reply:?}"))
         }
     }
 }
@@ -672,9 +588,8 @@ fn is_limit_error(op: Op, error: &ServerError, tight: TightLimit) -> bool {
     }
 }
 
-/// Converts the server's `error` for `op` into a definite failure, an unknown outcome, or a
-/// success if an earlier attempt already did the work. `tight` is the resource limit that the plan
-/// sets low, if any. Fails if the request cannot legitimately cause this error.
+/// Converts the server's `error` for `op` into a definite failure or an unknown outcome. `tight` is
+/// the resource limit that the plan sets low, if any. Fails if `op` cannot cause this error.
 pub fn classify_error(
     op: Op,
     error: &ServerError,
@@ -682,15 +597,13 @@ pub fn classify_error(
 ) -> Result<Response, String> {
     let (code, message) = (error.code().to_owned(), error.message().to_owned());
     let hit_limit = tight.is_some_and(|tight| is_limit_error(op, error, tight));
-    let is_transient = hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str());
-    let unknown = AMBIGUOUS_SQLSTATES.contains(&code.as_str());
-    match op {
-        Op::Schema { change: SchemaChange::KeyInserted } if code == DUPLICATE_PRIMARY_KEY => {
-            Ok(Response::Done { rows: 0 })
-        }
-        _ if op.may_fail_with(&code) => Ok(Response::Failed { code, message, retry: false }),
-        _ if unknown => Ok(Response::Unknown { code, message }),
-        _ if is_transient => Ok(Response::Failed { code, message, retry: true }),
-        _ => Err(format!("{op:?} failed: {error}")),
+    if op.may_fail_with(&code) {
+        Ok(Response::Failed { code, message, retry: false })
+    } else if AMBIGUOUS_SQLSTATES.contains(&code.as_str()) {
+        Ok(Response::Unknown { code, message })
+    } else if hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str()) {
+        Ok(Response::Failed { code, message, retry: true })
+    } else {
+        Err(format!("{op:?} failed: {error}"))
     }
 }

@@ -6,7 +6,7 @@ use super::op::Op;
 /// An optional table or setting that only some plans need during setup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetupOption {
-    /// Creates the table for bulk statements.
+    /// Creates the index by which batches are rewritten.
     Bulk,
     /// Creates a sequence and two tables linked by a foreign key.
     SequenceAndForeignKey,
@@ -40,23 +40,21 @@ pub enum SetupOption {
     Vinyl(&'static str),
 }
 
-/// The tables whose engine a plan chooses. The last one also stands for all others that clients
+/// The tables whose engine a plan chooses. The last one stands for all that clients
 /// create.
-pub const ENGINE_CHOICES: [&str; 14] = [
+pub const ENGINE_CHOICES: [&str; 12] = [
     "registers",
-    "pairs",
     "accounts",
     "inserted",
     "batches",
     "items",
     "lists",
-    "bulk",
     "parents",
     "children",
     "counters",
     "claims",
     "events",
-    "scratch",
+    "others",
 ];
 
 /// The server's response to a request.

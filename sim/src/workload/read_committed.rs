@@ -1,19 +1,16 @@
 //! Transaction blocks that race at READ COMMITTED, against each other and against the same blocks
 //! at SERIALIZABLE.
 //!
-//! The clients go through the same rounds at about the same time. In each round they compete for
-//! two counters, a unique value or a parent row.
+//! The blocks compete for two counters, a unique value or a parent row. Some first change the
+//! tables that they write. While the foreign key is dropped, the row -1 of `counters` exists and
+//! excuses orphaned rows. That row changes in the same transaction as the constraint.
 
 use basalt_core::pgwire::client::Reply;
-use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
-use super::block_ddl::BlockDdl;
 use super::history::Rows;
 use super::multi_statement::{Script, Statement};
-use super::op::{ForeignKeyChange, Op};
 use super::pg::{Value, rows};
-use crate::plan::{ClientPlan, Topology};
 
 /// The statements that create the tables. Counters 0 to 2 are created by their first increment.
 pub const SETUP: [&str; 3] = [
@@ -23,10 +20,10 @@ pub const SETUP: [&str; 3] = [
 ];
 /// The number of counters of each of the two kinds.
 pub const COUNTERS: u64 = 3;
-/// The number of clients. The last one uses SERIALIZABLE.
-const CLIENTS: i64 = 3;
-/// The key of the parent row of round 0. Other clients use only lower keys.
-const FIRST_PARENT: i64 = 100;
+const ADD_KEY: &str =
+    "ALTER TABLE children ADD CONSTRAINT children_p_fkey FOREIGN KEY (p) REFERENCES parents";
+const ADD_DEFERRED_KEY: &str = "ALTER TABLE children ADD CONSTRAINT children_p_fkey \
+                                FOREIGN KEY (p) REFERENCES parents INITIALLY DEFERRED";
 
 /// A transaction block that competes with those of other clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,7 +34,43 @@ pub struct Race {
     /// The average pause between the statements, in microseconds.
     pub pause_us: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ddl: Option<BlockDdl>,
+    pub ddl: Option<TableChange>,
+}
+
+/// A change that replaces the storage or the foreign key of `parents` and `children`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TableChange {
+    RewriteParents,
+    RewriteChildren,
+    TruncateChildren,
+    TruncateBoth,
+    DropForeignKey,
+    /// Deletes the orphaned rows and adds the foreign key, which concurrent writes may violate.
+    AddForeignKey {
+        is_deferred: bool,
+    },
+}
+
+impl TableChange {
+    fn statements(self) -> Vec<&'static str> {
+        use TableChange::*;
+        match self {
+            RewriteParents => vec!["ALTER TABLE parents ALTER p TYPE BIGINT USING p + 0"],
+            RewriteChildren => vec!["ALTER TABLE children ALTER id TYPE BIGINT USING id + 0"],
+            TruncateChildren => vec!["TRUNCATE children"],
+            TruncateBoth => vec!["TRUNCATE parents, children"],
+            DropForeignKey => vec![
+                "ALTER TABLE children DROP CONSTRAINT children_p_fkey",
+                "INSERT INTO counters (k, v) VALUES (-1, 0)",
+            ],
+            AddForeignKey { is_deferred } => vec![
+                "DELETE FROM children WHERE p NOT IN (SELECT p FROM parents)",
+                if is_deferred { ADD_DEFERRED_KEY } else { ADD_KEY },
+                "DELETE FROM counters WHERE k = -1",
+            ],
+        }
+    }
 }
 
 /// The writes of a [`Race`].
@@ -70,7 +103,8 @@ impl Race {
     pub fn may_fail_with(self, code: &str) -> bool {
         match self.action {
             _ if matches!(code, "40001" | "40P01") => true,
-            _ if self.ddl.is_some_and(|ddl| ddl.may_fail_with(code)) => true,
+            _ if code == "42704" => self.ddl == Some(TableChange::DropForeignKey),
+            _ if code == "42710" => matches!(self.ddl, Some(TableChange::AddForeignKey { .. })),
             RaceAction::Increment { .. } => false,
             RaceAction::Claim { .. } => code == "23505",
             RaceAction::AddChild { .. } => matches!(code, "23503" | "23505"),
@@ -99,7 +133,7 @@ impl RaceScript {
         } else {
             "BEGIN ISOLATION LEVEL SERIALIZABLE"
         };
-        let ddl = self.race.ddl.map(BlockDdl::before_writes).unwrap_or_default();
+        let ddl = self.race.ddl.map(TableChange::statements).unwrap_or_default();
         [vec![begin], ddl].concat()
     }
 
@@ -150,9 +184,8 @@ impl RaceScript {
 
 impl Script for RaceScript {
     fn statement(&self, at: usize) -> Option<Statement> {
-        let epilogue = self.race.ddl.into_iter().flat_map(BlockDdl::after_writes).chain(["COMMIT"]);
         let prologue = self.prologue().into_iter().map(Statement::plain);
-        prologue.chain(self.body()).chain(epilogue.map(Statement::plain)).nth(at)
+        prologue.chain(self.body()).chain([Statement::plain("COMMIT")]).nth(at)
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
@@ -168,10 +201,6 @@ impl Script for RaceScript {
         Ok(())
     }
 
-    fn may_fail_with(&self, code: &str) -> bool {
-        self.race.may_fail_with(code)
-    }
-
     fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.counters)
     }
@@ -179,36 +208,4 @@ impl Script for RaceScript {
     fn pause_us(&self) -> u32 {
         self.race.pause_us
     }
-}
-
-/// Generates the racing clients, whose operations are spread over `chaos_ms` milliseconds.
-pub fn generate_race_clients(chaos_ms: u64, topology: &Topology, rng: &mut Rng) -> Vec<ClientPlan> {
-    let kinds: Vec<u64> = (0..rng.range(4, 12)).map(|_| rng.below(3)).collect();
-    let think_us = chaos_ms * 1_000 / (4 * kinds.len() as u64);
-    // Blocks stay open for about as long as clients think, so that they overlap.
-    let pause_us = think_us.min(100_000) as u32;
-    let mut client = |client: i64| {
-        let mut ops = Vec::new();
-        for (round, kind) in (0..).zip(&kinds) {
-            // Negative IDs cannot collide with those of other clients.
-            let (id, p) = (-1 - round * CLIENTS - client, FIRST_PARENT + round);
-            let action = match kind {
-                0 => RaceAction::Increment {
-                    upserted: rng.below(COUNTERS) as i64,
-                    locked: (COUNTERS + rng.below(COUNTERS)) as i64,
-                },
-                1 => RaceAction::Claim { id, u: round },
-                _ if (round + client) % 2 == 0 => RaceAction::AddChild { id, p },
-                _ => RaceAction::RemoveParent { p },
-            };
-            if *kind == 2 {
-                ops.push(Op::Family { change: ForeignKeyChange::AddParent(p) });
-            }
-            let is_read_committed = client + 1 < CLIENTS;
-            ops.push(Op::Race { race: Race { action, is_read_committed, pause_us, ddl: None } });
-        }
-        let dc = topology.random_dc(rng);
-        ClientPlan::new(dc, think_us, ops)
-    };
-    (0..CLIENTS).map(&mut client).collect()
 }

@@ -8,13 +8,8 @@ use bytes::{Bytes, BytesMut};
 
 const INT4_OID: u32 = 23;
 
-/// Returns the protocol state and the first bytes of a superuser's connection to the admin socket.
-pub fn start_connection() -> (Client, BytesMut) {
-    start_connection_to("basalt")
-}
-
-/// Like [`start_connection`], for another `database`.
-pub fn start_connection_to(database: &str) -> (Client, BytesMut) {
+/// Returns the protocol state and the first bytes of an admin socket's connection to `database`.
+pub fn start_connection(database: &str) -> (Client, BytesMut) {
     let client = Client::new(Login { user: "admin", database, password: None, nonce: "" });
     let mut bytes = BytesMut::new();
     client.startup(&mut bytes);

@@ -25,29 +25,6 @@ fn acknowledged_insert_persists_failed_is_invisible_unknown_resolves_once() {
 }
 
 #[test]
-fn failed_message_keeps_only_its_committed_rows() {
-    use basalt_sim::workload::Message::{self, *};
-    let verify = |message: Message, outcome: Outcome, seen: &[i64]| {
-        let message = (0, Op::Message { first: 7, message }, outcome);
-        basalt_sim::check::acknowledged_writes::check(&History::sequential([
-            message,
-            (1, Op::ReadInserted, rows(seen)),
-        ]))
-    };
-    let ok = || Outcome::Ok(Vec::new());
-    assert_eq!(verify(Whole, ok(), &[7, 8, 9]), Ok(()));
-    assert!(verify(Whole, ok(), &[7, 8]).is_err(), "partly applied");
-    assert!(verify(Whole, Outcome::Info(String::new()), &[7, 8]).is_err(), "partly applied");
-    assert_eq!(verify(Whole, Outcome::Info(String::new()), &[]), Ok(()));
-    assert_eq!(verify(FailsLast, ok(), &[]), Ok(()));
-    assert!(verify(FailsLast, ok(), &[7]).is_err(), "insert before the error");
-    assert!(verify(FailsBetween, Outcome::Info(String::new()), &[7, 8]).is_err());
-    assert_eq!(verify(FailsAfterCommit, ok(), &[7]), Ok(()));
-    assert!(verify(FailsAfterCommit, ok(), &[]).is_err(), "committed insert lost");
-    assert!(verify(FailsAfterCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
-}
-
-#[test]
 fn batch_insert_is_atomic() {
     let verify = |insert: Outcome, reads: &[&[(i64, i64)]]| {
         let ok = |seen: &[(i64, i64)]| {

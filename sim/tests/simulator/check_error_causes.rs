@@ -89,7 +89,7 @@ fn tight_limit_explains_only_its_own_errors() {
 #[test]
 fn schema_change_explains_conflicts_only_while_it_runs() {
     let calm = ErrorCauses::default();
-    let change = || done(10, Op::Schema { change: SchemaChange::DropIndex });
+    let change = || done(10, Op::Schema { change: SchemaChange::DropUnique });
     assert!(accepts(&calm, &[change(), failed(11, Op::BankRead, "40001")]));
     assert!(!accepts(&calm, &[change(), failed(11, Op::BankRead, "57P03")]));
     assert!(!accepts(&calm, &[change(), failed(20, Op::BankRead, "40001")]));
@@ -120,8 +120,6 @@ fn conflict_needs_a_concurrent_writer_and_spares_readers() {
     assert!(!accepts(&one_set, &[done(0, WRITE), failed(0, append, CONFLICT)]));
     assert!(!accepts(&one_set, &[done(0, append), failed(0, block(Step::ReadAll), CONFLICT)]));
     assert!(!accepts(&several, &[done(0, append), failed(0, block(Step::Lock(1)), CONFLICT)]));
-    let meets = |op| accepts(&one_set, &[done(0, op), failed(0, Op::BulkBlock, CONFLICT)]);
-    assert!(meets(Op::BulkUpdate) && !meets(Op::BulkRead) && !meets(WRITE));
     let transfer = Op::Transfer { from: 0, to: 1, amount: 1 };
     assert!(accepts(&several, &[done(0, transfer), failed(0, transfer, CONFLICT)]));
     assert!(!accepts(&one_set, &[done(0, transfer), failed(0, transfer, CONFLICT)]));

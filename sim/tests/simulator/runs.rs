@@ -101,7 +101,7 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     (SERVED_DURING_FAULT, &[Bank, TierOutage], 0),
     ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls], 1),
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps], 0),
-    ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers], 0),
+    ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers], 1),
     ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup], 0),
     ("schema: a new table waits for an abandoned one", &[Databases, Backup], 44),
     ("feed: a copy is compared with the history", &[Feed, Backup], 0),

@@ -33,7 +33,7 @@ fn errors_are_classified_by_sqlstate() {
 fn tight_limit_explains_only_matching_errors() {
     let add = Op::Write { key: 1, value: 2 };
     let delete = Op::ItemDelete { row: 1 };
-    let drop = Op::Schema { change: SchemaChange::DropIndex };
+    let drop = Op::Schema { change: SchemaChange::DropUnique };
     let read = Op::BankRead;
     let is_explained = |tight: TightLimit, code: &str, op: Op, detail: &str| {
         let fields = [(b'C', code.to_owned()), (b'D', detail.to_owned())].into();

@@ -1,10 +1,10 @@
 -- The ledger of `concurrent.rs`, and the statements that only concurrent clients run.
 --
--- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is an integer
--- distribution column or `revision`. The placeholders of `templates.rs` describe another table. The fact
--- `current` means that the cluster has the newest format, and `tenant` that policies apply to the
--- client. `search`, `versions` and `unique` hold if the ledger has search indexes, row versions or a
--- unique column.
+-- `$LEDGER` is the ledger, `$A` to `$C` are three of its keys, and `$PART` is its integer
+-- distribution column, or else `revision`. The placeholders of `templates.rs` describe another
+-- table. The fact `current` means that the cluster has the newest format, and `tenant` that
+-- policies apply to the client. `search`, `versions` and `unique` hold if the ledger has search
+-- indexes, row versions or a unique column.
 
 --: ledger
 alter table $LEDGER add column balance int4 not null default 0,
@@ -234,6 +234,10 @@ do $$ begin let rest = (select balance - $NUMBER from $LEDGER where id = $A); if
 --: read-and-write maintenance !tenant
 create or replace view setting as select $NUMBER as n
 
+-- With the other statements of its block, this rewrite precedes or follows writes, or is undone.
+--: read-and-write maintenance current !tenant
+alter table $LEDGER alter revision type int4 using revision + 1
+
 --: internal-commit
 call commit_transfer($A, $B)
 
@@ -254,6 +258,15 @@ alter table [[$TABLE;;$LEDGER]] [[add constraint known check (id is not null) no
 [[analyze $TABLE, $LEDGER;;alter table $LEDGER alter revision [[type int4 using revision + 0;;
     set not null;;drop not null]];;create trigger extra before update on $TABLE for each row
     when (false) execute function audit();;drop trigger extra on $TABLE]]
+
+-- No other statement reads this table, which is replaced and emptied while transactions use it.
+--: maintenance
+[[drop table scratch;;truncate scratch;;alter table scratch add column if not exists note text]]
+create table if not exists scratch (id int4) [[;;;;using vinyl]]
+
+--: maintenance
+do $$ declare seen int8 := (select count(*) from scratch); begin insert into scratch values (seen);
+    perform pg_sleep(0.02); assert (select count(*) from scratch) = seen + 1; end $$
 
 --: maintenance partitions
 do $$ declare child regclass; bound text; begin select oid, pg_get_expr(relpartbound, oid)

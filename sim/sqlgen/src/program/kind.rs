@@ -118,6 +118,7 @@ kinds! {
     CopyFrom "copy-from" Dml Anywhere 5 Risky " from stdin";
     ViewDml "view-dml" Dml Anywhere 12 Risky "delete from via";
     WritingFunction "writing-function" Dml Anywhere 10 Risky "noted(";
+    WritingCursor "writing-cursor" Dml InBlock 8 Safe "declare lazy ";
     FailingWrite "failing-write" Dml Anywhere 5 Risky " returning 100 / ";
     InsertSelect "insert-select" Dml Anywhere 6 Risky " order by x.id";
     RowAssignment "row-assignment" Dml Anywhere 5 Risky ") = (select ";

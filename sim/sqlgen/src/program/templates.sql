@@ -53,7 +53,7 @@ create trigger overwrite$NEW before [[insert;;update;;insert or update]] on $TAB
 create trigger rows$NEW after [[insert on $TABLE referencing new;;update on $TABLE referencing
     [[old;;new]];;delete on $TABLE referencing old]] table changed execute function audit()
 
--- PostgreSQL 15 omits generated values from the rows that it routes to a partition of another layout.
+-- PostgreSQL 15 omits generated values from the transition rows of a partition of another layout.
 --: statement-trigger attached-partition
 create trigger rows$NEW after [[insert;;update]] on $TABLE referencing new table changed
     execute function audit('twice[^ ]*')
@@ -117,7 +117,8 @@ create table part$NEW_2 partition of $TABLE $REST
 -- Changes between two executions of a statement on `$TABLE` by `$ROLE`.
 
 --: change-access
-[[grant all on $TABLE to;;revoke [[select;;insert;;update, delete;;all]] on $TABLE from public,]] $ROLE
+[[grant all on $TABLE to;;revoke [[select;;insert;;update, delete;;all]] on $TABLE from public,]]
+    $ROLE
 
 --: change-access
 drop policy if exists extra on $TABLE
@@ -193,6 +194,16 @@ select [[x.id, noted(x.id) from $TABLE as x where $KEY;;count(*) from $TABLE as 
 --: writing-function
 [[update $TABLE as x set $COLUMN = $VALUE;;delete from $TABLE as x]]
     [[where $KEY returning noted(x.id), journaled();;where case when $KEY then noted(x.id) end]]
+
+-- A cursor calls a function only for the rows that it has fetched.
+--: writing-cursor
+declare lazy cursor for [[select x.id, noted(x.id), journaled() from $TABLE as x where $KEY
+    order by x.id [[;;desc]];;select id from (select id from $TABLE order by id offset 0) as s
+    where noted(id)]] [[;;limit $NUMBER]]
+fetch [[1;;3]] from lazy
+[[select journaled();;select noted(0);;update $TABLE set id = id where id = $NUMBER]]
+fetch [[1;;2;;all]] from lazy
+close lazy
 
 --: failing-write
 [[update $TABLE as x set $COLUMN = $VALUE;;delete from $TABLE as x]] where $KEY

@@ -1,4 +1,5 @@
-//! Transactions that share a snapshot of the accounts, as the workers of `pg_dump --jobs` do.
+//! Read-only transactions on the accounts. Some share a snapshot, as the workers of
+//! `pg_dump --jobs` do.
 //!
 //! An exporter publishes its name and its snapshot's identifier as its `application_name`, and an
 //! importer finds them in `pg_stat_activity`.
@@ -14,40 +15,66 @@ const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 /// The SQLSTATE for a snapshot whose exporter has ended.
 pub const NO_SUCH_SNAPSHOT: &str = "22023";
 
-/// Exports a snapshot, keeps it for a while, and reads the accounts.
+/// Reads the accounts twice, and checks that both reads match.
 #[derive(Debug)]
-pub struct ExportScript {
-    name: i64,
-    balances: Rows,
+pub struct SnapshotScript {
+    /// The statements before the first read.
+    opening: Vec<Statement>,
+    /// The result of the first read.
+    seen: Rows,
+    pause_us: u32,
 }
 
-impl ExportScript {
-    pub fn new(name: i64) -> ExportScript {
-        ExportScript { name, balances: Rows::new() }
+impl SnapshotScript {
+    /// Returns the script of `client`, which determines the kind of snapshot.
+    pub fn private(client: u16) -> SnapshotScript {
+        let begins = ["BEGIN READ ONLY", "BEGIN ISOLATION LEVEL REPEATABLE READ"];
+        let mut opening = vec![Statement::plain(begins[usize::from(client % 2)])];
+        // This query takes the snapshot without reading a table.
+        opening.extend((client / 2 % 2 == 1).then(|| Statement::plain("SELECT 1")));
+        SnapshotScript { opening, seen: Rows::new(), pause_us: 2_000 }
+    }
+
+    /// Returns a script that exports its snapshot under `name`, and keeps it for a while.
+    pub fn exported(name: i64) -> SnapshotScript {
+        let export = "SELECT set_config('application_name', $1::BIGINT || '/' || pg_export_snapshot(), true)";
+        let export = Statement { parameters: vec![name.into()], ..Statement::plain(export) };
+        let opening = vec![Statement::plain(BEGIN), export];
+        SnapshotScript { opening, seen: Rows::new(), pause_us: 30_000 }
     }
 }
 
-impl Script for ExportScript {
+impl Script for SnapshotScript {
     fn statement(&self, at: usize) -> Option<Statement> {
-        let export = "SELECT set_config('application_name', $1::BIGINT || '/' || pg_export_snapshot(), true)";
-        let export = Statement { parameters: vec![self.name.into()], ..Statement::plain(export) };
-        let rest = [READ, "SELECT pg_sleep(0.08)", "COMMIT"].map(Statement::plain);
-        [Statement::plain(BEGIN), export].into_iter().chain(rest).nth(at)
+        let read = || Statement { is_read: true, ..Statement::plain(READ) };
+        self.opening.iter().cloned().chain([read(), read(), Statement::plain("COMMIT")]).nth(at)
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
-        if at == 2 {
-            self.balances = rows(reply)?;
+        match at.checked_sub(self.opening.len()) {
+            Some(0) => self.seen = rows(reply)?,
+            Some(1) if rows(reply)? != self.seen => {
+                return Err(format!(
+                    "nonrepeatable read: {:?}, then {:?}",
+                    self.seen,
+                    rows(reply)?
+                ));
+            }
+            _ => {}
         }
         Ok(())
     }
 
     fn rows_after(&self, statements: usize) -> Option<&Rows> {
-        (statements > 2).then_some(&self.balances)
+        (statements > self.opening.len()).then_some(&self.seen)
     }
 
     fn take_rows(&mut self) -> Rows {
-        std::mem::take(&mut self.balances)
+        std::mem::take(&mut self.seen)
+    }
+
+    fn pause_us(&self) -> u32 {
+        self.pause_us
     }
 }
 
@@ -83,10 +110,6 @@ impl Script for ImportScript {
             _ => {}
         }
         Ok(())
-    }
-
-    fn may_fail_with(&self, code: &str) -> bool {
-        code == NO_SUCH_SNAPSHOT
     }
 
     fn rows_after(&self, statements: usize) -> Option<&Rows> {
