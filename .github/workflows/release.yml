@@ -1,4 +1,4 @@
-# Builds the archives, the image and the chart. A tag such as v0.2.0 also publishes the image and
+# Builds the archives, the image and the chart. A tag such as v0.3.0 also publishes the image and
 # drafts a release, whereas a manual run on a branch publishes nothing.
 name: Release
 

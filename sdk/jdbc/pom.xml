@@ -7,7 +7,7 @@
 
   <groupId>basalt</groupId>
   <artifactId>basalt-jdbc</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <name>Basalt JDBC driver</name>
   <description>A shard-aware JDBC driver for Basalt, built on PgJDBC.</description>
 

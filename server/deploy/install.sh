@@ -10,7 +10,7 @@ version=
 usage() {
   echo "usage: install.sh --url URL --version VERSION [--prefix DIR]"
   echo "  --url URL          the directory that has the archives and their checksums"
-  echo "  --version VERSION  the version to install, such as 0.2.0"
+  echo "  --version VERSION  the version to install, such as 0.3.0"
   echo "  --prefix DIR       install into DIR/bin, DIR/lib and DIR/share instead of ~/.local"
 }
 
