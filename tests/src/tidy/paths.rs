@@ -83,6 +83,10 @@ impl Walk {
             {
                 self.item_of_tests(tokens, at + 2, module)
             }
+            // The path in a visibility names the users of an item, not one of its dependencies.
+            TokenTree::Ident(word) if *word == "pub" && is_restriction(tokens.get(at + 1)) => {
+                at + 2
+            }
             TokenTree::Ident(word) if *word == "mod" => self.module(tokens, at, module),
             TokenTree::Ident(first) if begins_path(tokens, at) => {
                 let (segments, next) = path(tokens, at);
@@ -214,6 +218,12 @@ fn is_for_tests(token: Option<&TokenTree>) -> bool {
     token.is_some_and(|token| token.to_string().replace(' ', "") == "[cfg(test)]")
 }
 
+/// Returns whether `token` is the `(in path)` of a visibility.
+fn is_restriction(token: Option<&TokenTree>) -> bool {
+    let Some(TokenTree::Group(group)) = token else { return false };
+    matches!(group.stream().into_iter().next(), Some(TokenTree::Ident(word)) if word == "in")
+}
+
 fn is_punct(token: Option<&TokenTree>, char: char) -> bool {
     matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == char)
 }
@@ -312,6 +322,8 @@ mod tests {
             [""; 0]
         );
         assert_eq!(shown("pub(crate) fn f() -> impl X + use<'_> { self.x }"), [""; 0]);
+        assert_eq!(shown("struct S(pub(in crate::a) crate::b::B);"), ["1 /b::B"]);
+        assert_eq!(shown("struct S(pub (crate::a::A, u8));"), ["1 /a::A"]);
     }
 
     #[test]
