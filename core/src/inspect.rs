@@ -162,8 +162,8 @@ impl State {
     /// ring and its replica set, reaches their leaders, and knows the leader of the data.
     pub fn is_ready(&self) -> bool {
         self.env.phase == Phase::Running
-            && !self.clients.is_draining
-            && !self.memory.replica.is_full
+            && !self.clients.is_draining()
+            && !self.replication.is_replica_full()
             && self.replicas.caught_up
             && has_registered_release(&self.env, &self.replicas)
             && (self.replicas.replica_caught_up || self.is_shard_leader())
@@ -183,8 +183,8 @@ impl State {
             Phase::Booting => "reading the data directory",
             Phase::Joining => "a cluster to accept this instance",
             Phase::ShuttingDown | Phase::Closing | Phase::Stopped => "this instance to stop",
-            Phase::Running if self.clients.is_draining => "open transactions, before it stops",
-            Phase::Running if self.memory.replica.is_full => {
+            Phase::Running if self.clients.is_draining() => "open transactions, before it stops",
+            Phase::Running if self.replication.is_replica_full() => {
                 "a higher --memory, for the rows of its replica set"
             }
             Phase::Running

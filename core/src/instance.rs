@@ -380,7 +380,7 @@ impl Instance {
             }
             Body::Request(mut request) => {
                 if state.rpc.admit_request(&mut state.env, &state.replicas, &from, &mut request) {
-                    state.rpc.arrived.push_back((from, request));
+                    state.rpc.queue_arrival(from, request);
                 }
             }
             Body::Response(response) => {
@@ -447,16 +447,7 @@ impl Instance {
                     state.send(from, Lane::Fast, Body::Response(Response { id, kind }));
                 }
             }
-            Body::Expelled(id) => {
-                let runs = matches!(state.env.phase, Phase::Running | Phase::ShuttingDown);
-                if id == state.env.instance_id()
-                    && runs
-                    && !std::mem::replace(&mut state.membership.is_expelled, true)
-                {
-                    state.env.phase = Phase::ShuttingDown;
-                    state.env.spawner.spawn(shutdown::stop_expelled(shared.clone()));
-                }
-            }
+            Body::Expelled(id) => shutdown::on_expelled(shared, state, id),
             Body::UnknownPeer { cluster } => state.membership.record_unknown_peer(from, cluster),
             Body::CancelRequest { request } => {
                 incoming::spawn_all(shared, state);
@@ -552,7 +543,7 @@ impl State {
             WalEvent::Failed(error) => self.env.stop(StopReason::DiskFailed(error)),
             WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, &error),
             WalEvent::Durable(_) => {
-                self.replication.persistence.is_waiting_for_space = false;
+                self.replication.persistence.end_wait_for_space();
                 self.env.collector.record_wal_sync(self.env.now.mono);
             }
             WalEvent::Unrelated | WalEvent::Progress => {}
@@ -562,7 +553,7 @@ impl State {
     /// Schedules a retry of a WAL write that failed on a full disk. Writes wait in the meantime.
     fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: &DiskError) {
         let now = self.env.now.mono;
-        if !std::mem::replace(&mut self.replication.persistence.is_waiting_for_space, true) {
+        if self.replication.persistence.begin_wait_for_space() {
             tracing::error!(
                 error = error.message,
                 "could not extend the WAL: waiting for disk space"

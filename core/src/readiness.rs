@@ -18,13 +18,10 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, Term};
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
-use basalt_shard::schema_change::ShardDraft;
 
 use crate::cluster_clock;
 use crate::env::Env;
 use crate::errors::stale_catalog;
-use crate::membership::state::MembershipState;
-use crate::membership::state::catalog_lag::CatalogLag;
 use crate::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::phase::Phase;
 use crate::replicas::Replicas;
@@ -38,10 +35,6 @@ use crate::wait;
 const CATCH_UP_TIMEOUT_DIVISOR: u32 = 4;
 /// The interval at which a starting instance checks whether it has caught up with its replica set.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of election timeouts for which the replica set's schema may be ahead of the local
-/// catalog before the catalog is suspected to be stale. The ring normally finishes a schema change
-/// soon after the replica sets apply it.
-const CATALOG_LAG_TIMEOUTS: u32 = 16;
 /// The number of election timeouts within which a candidate for leadership must confirm that its
 /// catalog is current.
 const CANDIDATE_TIMEOUTS: u32 = 2;
@@ -88,7 +81,7 @@ pub async fn catch_up(instance: InstanceHandle) {
 /// cluster's time, also makes the status report due to which the ring leader replies with it.
 fn may_accept_clients(state: &mut State) -> bool {
     if state.replicas.cluster_format() >= cluster_clock::SINCE && !state.env.clock.is_agreed() {
-        state.membership.reports.next_report = state.env.now.mono;
+        state.membership.report_now(&state.env);
         return false;
     }
     // The clients of a copy would change the data of the cluster that it was copied from.
@@ -227,7 +220,7 @@ async fn transfer_if_catalog_stale(instance: InstanceHandle) {
             transfer_to_current_replica(&instance, Some(index)).await;
         }
     }
-    instance.borrow_mut().membership.catalog_lag = CatalogLag::None;
+    instance.borrow_mut().membership.end_catalog_check();
 }
 
 /// Transfers leadership of the replica set to a replica that has applied the ring log up to
@@ -250,32 +243,6 @@ pub async fn transfer_to_current_replica(instance: &InstanceHandle, index: Optio
     let is_applied = |index| state.replicas.ring.as_ref().is_some_and(|ring| ring.applied >= index);
     if !index.is_some_and(is_applied) {
         transfer_shard_leadership(&mut state.replicas, term, &(&candidates - &lagging));
-    }
-}
-
-impl MembershipState {
-    /// Updates the catalog lag state. Returns `true` when the replica set's schema has been ahead
-    /// of the local catalog for so long that the ring leader should be consulted.
-    fn check_catalog_lag(&mut self, env: &Env, replicas: &Replicas) -> bool {
-        let is_ahead = match (&replicas.ring, &replicas.shard) {
-            (Some(ring), Some(shard)) if replicas.caught_up && shard.group.is_leader() => {
-                // A fence is lifted only once the local ring replica has the draft's outcome.
-                shard.schema.max(self.requested_schema) > ring.state.catalog.schema_version
-                    || shard.drafts().values().any(ShardDraft::is_committing)
-                    || replicas.is_catalog_behind()
-            }
-            _ => false,
-        };
-        let now = env.now.mono;
-        let max_lag = env.config.times.group.election_timeout() * CATALOG_LAG_TIMEOUTS;
-        self.catalog_lag = match self.catalog_lag {
-            CatalogLag::Checking => return false,
-            _ if !is_ahead => CatalogLag::None,
-            CatalogLag::None => CatalogLag::Since(now),
-            CatalogLag::Since(since) if now.since(since) > max_lag => CatalogLag::Checking,
-            unchanged => unchanged,
-        };
-        matches!(self.catalog_lag, CatalogLag::Checking)
     }
 }
 

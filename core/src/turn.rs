@@ -110,7 +110,7 @@ impl State {
         self.enforce_budgets();
         self.expire_transactions();
         self.expire_streams();
-        self.expire_held_writes();
+        self.query.expire_held_writes(&self.transactions);
         self.transactions.locks.continue_releasing();
         abort_orphaned_intents(&self.env, &mut self.replicas);
         self.sync_schema();
@@ -276,7 +276,7 @@ impl State {
         let shard = self.replicas.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
         if matches!(self.env.phase, Phase::Running | Phase::ShuttingDown) {
-            at = at.min(self.membership.reports.next_report).min(self.rpc.reachability.next_wake());
+            at = at.min(self.membership.next_report()).min(self.rpc.reachability.next_wake());
         }
         at
     }

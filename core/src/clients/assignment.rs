@@ -58,7 +58,7 @@ impl State {
         let database = ring.catalog.databases.by_name(&startup.database)?.id;
         let neighbors = clients.neighbors.iter().filter_map(|(address, sessions)| {
             let id = self.rpc.instance_at(&self.replicas, address)?;
-            (ring.instances.get(&id)?.is_online() && !self.rpc.broken_links.contains(address))
+            (ring.instances.get(&id)?.is_online() && !self.rpc.is_link_broken(address))
                 .then_some(Candidate { id, address: Some(address), sessions: *sessions })
         });
         let own = Candidate { id: self.env.instance_id(), address: None, sessions: clients.own };

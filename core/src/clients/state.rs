@@ -12,11 +12,11 @@ use basalt_session::{Notification, SessionCounters, SessionHandle, Sessions};
 /// The open and rejected client connections of an instance.
 #[derive(Debug, Default)]
 pub struct Clients {
-    pub sessions: Option<Rc<Sessions>>,
-    pub open: BTreeMap<ConnId, SessionHandle>,
-    pub rejected: BTreeMap<ConnId, RejectedClient>,
+    pub(super) sessions: Option<Rc<Sessions>>,
+    pub(super) open: BTreeMap<ConnId, SessionHandle>,
+    pub(super) rejected: BTreeMap<ConnId, RejectedClient>,
     /// Whether the instance is stopping, so that it accepts no clients and closes idle sessions.
-    pub is_draining: bool,
+    pub(super) is_draining: bool,
     /// Whether the task that times out rejected connections is running.
     pub(super) is_expiring_rejected: bool,
     /// A scratch list of connections with pending output, reused across turns.
@@ -102,8 +102,10 @@ impl Clients {
         self.sessions.as_ref().map_or(0, |sessions| sessions.count())
     }
 
-    /// Closes each session as soon as it is idle outside a transaction block.
-    pub fn wind_down(&self) {
+    /// Refuses new clients, and closes each session as soon as it is idle outside a transaction
+    /// block.
+    pub fn begin_drain(&mut self) {
+        self.is_draining = true;
         for handle in self.open.values() {
             handle.wind_down();
         }
@@ -115,14 +117,35 @@ impl Clients {
             handle.shutdown();
         }
     }
+
+    /// Returns whether the instance is stopping, so that it accepts no clients.
+    #[inline]
+    pub fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    /// Returns the handle of each connection that has a session.
+    pub fn handles(&self) -> impl Iterator<Item = &SessionHandle> {
+        self.open.values()
+    }
+
+    /// Returns the registry of sessions, or `None` if it has not been created yet.
+    pub fn sessions(&self) -> Option<&Sessions> {
+        self.sessions.as_deref()
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn rejected_count(&self) -> usize {
+        self.rejected.len()
+    }
 }
 
 /// A connection that will be rejected. The error is sent in response to the startup message,
 /// because many clients do not display an error that answers their TLS request.
 #[derive(Debug)]
 pub struct RejectedClient {
-    pub connection: Connection,
-    pub error: SqlError,
+    pub(super) connection: Connection,
+    pub(super) error: SqlError,
     /// The deadline for the startup message.
-    pub deadline: Mono,
+    pub(super) deadline: Mono,
 }

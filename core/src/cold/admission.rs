@@ -120,13 +120,13 @@ impl State {
     pub fn refuses_entries(&self, group: GroupId, is_catching_up: bool) -> bool {
         let limit = (2 * self.env.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
         let repair =
-            || self.replication.snapshots.fetching.get(&group).filter(|_| self.cold.is_repairing);
+            || self.replication.snapshots.fetch_index(group).filter(|_| self.cold.is_repairing);
         self.replicas.shard.as_ref().is_some_and(|shard| {
             (shard.is_apply_paused || shard.is_loading() || is_catching_up)
                 && shard.group.id() == group
                 && shard.group.committed() > shard.applied
                 && shard.group.node().log_bytes() as u64 > limit
-                && repair().is_none_or(|fetch| fetch.index <= shard.last_queued())
+                && repair().is_none_or(|index| index <= shard.last_queued())
         })
     }
 }

@@ -223,6 +223,11 @@ impl ColdState {
         self.flush_rounds >= round
     }
 
+    /// Records that a snapshot has begun, so that the next one waits for a round of its own.
+    pub fn on_snapshot_begun(&mut self) {
+        self.round_before_snapshot = None;
+    }
+
     fn flush_slice(&self, env: &Env, replicas: &Replicas) -> usize {
         let limits = env.config.limits.cold;
         self.slice_keys(

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`read`] | waiting for the blocks that a read needs |
 //! | [`flush`], [`compaction`] | the two background tasks, which run in short time slices |
+//! | `maintenance` | the checks that decide when a flush is due |
 //! | [`admission`] | write throttling, the disk space reserve and the size of the cache |
 //! | [`spill`] | the task that moves the writes of a large transaction to disk |
 //! | [`statistics`] | the statistics of cold tables |
@@ -15,6 +16,7 @@
 pub mod admission;
 pub mod compaction;
 pub mod flush;
+mod maintenance;
 pub(crate) mod message;
 pub mod page_scan;
 pub mod read;

@@ -1,13 +1,11 @@
 //! The state of an instance's work on cold tables.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::LogIndex;
 use basalt_runtime::{Mono, Rng, WorkMeter};
 use basalt_storage::DiskHandle;
-use basalt_storage::lsm::{FileSpace, Options, SortedFile};
+use basalt_storage::lsm::{FileSpace, Options};
 
 use crate::config::ColdLimits;
 use crate::env::Env;
@@ -16,72 +14,54 @@ use crate::replicas::Replicas;
 /// The number of flushes of a tree after which their runs are compacted.
 pub const RUNS_BEFORE_COMPACTION: u64 = 4;
 
-/// References to files, which keep them on the disk.
-pub type Files = Vec<Rc<SortedFile>>;
-
 /// The files of cold tables, and the progress of the background work on them.
 #[derive(Debug)]
 pub struct ColdState {
     pub space: FileSpace,
     /// Whether the task that flushes tables and builds their indexes is running.
-    pub is_flushing: bool,
+    pub(super) is_flushing: bool,
     /// Whether the write buffers are to be flushed, whatever their size.
-    pub(crate) is_flush_requested: bool,
-    pub has_flush_failed: bool,
-    pub flush_not_before: Mono,
+    pub(super) is_flush_requested: bool,
+    pub(super) has_flush_failed: bool,
+    pub(super) flush_not_before: Mono,
     /// The number of completed rounds, each of which flushes all tables.
-    pub flush_rounds: u64,
+    pub(super) flush_rounds: u64,
     /// The round that the next snapshot is waiting for, if any.
-    pub round_before_snapshot: Option<u64>,
+    pub(super) round_before_snapshot: Option<u64>,
     /// The bytes that the last round had to leave in the write buffers.
-    pub(crate) unflushable_bytes: u64,
-    pub is_compacting: bool,
+    pub(super) unflushable_bytes: u64,
+    pub(super) is_compacting: bool,
     pub(super) compaction_not_before: Mono,
     /// The highest number of uncompacted runs in a tree.
     pub(super) young_runs: u64,
     /// When a flush or compaction last completed.
-    pub(crate) changed_at: Mono,
+    pub(super) changed_at: Mono,
     /// The block loads that statements have in flight, numbered in the order of their starts.
     pub(super) pending_loads: BTreeSet<u64>,
     /// When the oldest of these loads became the oldest.
     pub(super) read_progress_at: Mono,
-    pub throttle: Throttle,
+    pub(super) throttle: Throttle,
     /// The value of `Store::cold_growth` at the start of this turn.
     pub(super) growth_at_turn: u64,
     /// The approximate number of rows that statements and the log processed in the last turn.
     pub(super) foreground_rows: u64,
     /// The time since which the write buffers have not been flushed, if they have rows.
-    pub(crate) buffered_since: Option<Mono>,
-    /// Whether the task that rechecks damaged files is running.
-    pub(crate) is_checking_disk: bool,
-    /// The times of the next checks that examine all tables, and all files.
-    pub(crate) next_table_check: Mono,
-    pub(crate) next_file_check: Mono,
-    /// The files that each of the replica set's snapshots on this disk refers to.
-    pub snapshot_files: BTreeMap<LogIndex, Files>,
-    /// The index and the files of a snapshot whose transfer is incomplete. The next transfer skips
-    /// those that it has in common.
-    pub(crate) fetched: Option<(LogIndex, Files)>,
-    /// The index that the newest snapshot should exceed, if any.
-    pub(crate) snapshot_wanted_after: Option<LogIndex>,
-    /// Whether a block was still unreadable when it was last read again.
-    pub(crate) is_damage_confirmed: bool,
-    pub is_repairing: bool,
-    pub repair_not_before: Mono,
-    pub(crate) handover_not_before: Mono,
+    pub(super) buffered_since: Option<Mono>,
+    /// Whether the replica is replacing its damaged files, during which it applies no entries.
+    pub(super) is_repairing: bool,
     /// The number of times that damaged files were replaced.
-    pub(crate) repairs: u64,
+    pub(super) repairs: u64,
 }
 
 /// A leaky bucket that paces the writes to cold tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Throttle {
     /// The value of `Store::cold_growth` and the time at the last update.
-    pub growth: u64,
+    pub(super) growth: u64,
     pub(super) updated_at: Mono,
     /// The bytes that were written in excess of the allowed rate.
     pub(super) excess: u64,
-    pub is_delaying: bool,
+    pub(super) is_delaying: bool,
     /// The total time for which writes were delayed, in nanoseconds.
     pub(super) delayed_ns: u64,
 }
@@ -115,16 +95,7 @@ impl ColdState {
             growth_at_turn: 0,
             foreground_rows: 0,
             buffered_since: None,
-            is_checking_disk: false,
-            next_table_check: Mono::default(),
-            next_file_check: Mono::default(),
-            snapshot_files: BTreeMap::new(),
-            fetched: None,
-            snapshot_wanted_after: None,
-            is_damage_confirmed: false,
             is_repairing: false,
-            repair_not_before: Mono::default(),
-            handover_not_before: Mono::default(),
             repairs: 0,
         }
     }
@@ -135,5 +106,62 @@ impl ColdState {
         self.is_flushing
             || self.space.has_files() && env.now.mono < self.changed_at + delay
             || replicas.cold_buffer_bytes() > self.unflushable_bytes
+    }
+
+    /// Returns whether the task that flushes tables and builds their indexes is running.
+    pub fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    /// Returns whether the last run of the flush task has ended with an error.
+    pub fn has_flush_failed(&self) -> bool {
+        self.has_flush_failed
+    }
+
+    /// Returns whether the throttle is delaying the writes to cold tables.
+    #[inline]
+    pub fn is_delaying_writes(&self) -> bool {
+        self.throttle.is_delaying
+    }
+
+    /// Returns the time from the last completed flush or compaction to `now`.
+    pub fn time_since_change(&self, now: Mono) -> Duration {
+        now.since(self.changed_at)
+    }
+
+    /// Returns how many of the flush, compaction and repair tasks are running.
+    pub fn running_jobs(&self) -> u64 {
+        u64::from(self.is_flushing) + u64::from(self.is_compacting) + u64::from(self.is_repairing)
+    }
+
+    /// Returns whether the replica is replacing its damaged files.
+    pub fn is_repairing(&self) -> bool {
+        self.is_repairing
+    }
+
+    /// Starts a repair, until whose end the throttle does not resume the replica.
+    pub fn begin_repair(&mut self) {
+        self.is_repairing = true;
+    }
+
+    /// Ends a repair, and counts it if it `has_succeeded`.
+    pub fn end_repair(&mut self, has_succeeded: bool) {
+        self.is_repairing = false;
+        self.repairs += u64::from(has_succeeded);
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn is_compacting(&self) -> bool {
+        self.is_compacting
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn flush_rounds(&self) -> u64 {
+        self.flush_rounds
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn delay_flush(&mut self, until: Mono) {
+        self.flush_not_before = until;
     }
 }

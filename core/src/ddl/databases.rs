@@ -275,7 +275,7 @@ async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -
 impl State {
     /// Terminates the sessions whose database was dropped while this instance was offline.
     pub fn close_dropped_databases(&self) {
-        let (Some(ring), Some(sessions)) = (&self.replicas.ring, &self.clients.sessions) else {
+        let (Some(ring), Some(sessions)) = (&self.replicas.ring, self.clients.sessions()) else {
             return;
         };
         sessions.close_dropped_databases(|id| ring.state.catalog.databases.get(id).is_some());

@@ -200,7 +200,7 @@ impl State {
         let mut status = DraftStatus::default();
         status.is_ready = match request {
             DraftRequest::WaitForSchema { version } => {
-                self.membership.requested_schema = self.membership.requested_schema.max(*version);
+                self.membership.request_schema(*version);
                 led_shard(&self.replicas)?.schema >= *version
             }
             DraftRequest::Lock { transaction, pid, table, mode, exempt } => {
@@ -391,7 +391,9 @@ impl State {
         // large.
         let available =
             self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Growth);
-        if has_built_index && (available == 0 || self.memory.replica.smallest_needed.is_some()) {
+        if has_built_index
+            && (available == 0 || self.replication.smallest_needed_replica().is_some())
+        {
             self.admit(MemoryRequest { bytes: 1, demand: MemoryDemand::Growth })?;
         }
         for Installation { table, draft, .. } in tables {

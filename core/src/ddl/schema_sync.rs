@@ -28,7 +28,7 @@ pub async fn wait_for_schema(
         match call_shard(instance, group, request, deadline).await {
             RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_ready => {
                 let state = &mut *instance.borrow_mut();
-                state.rpc.confirmed_schemas.insert(group, (status.schema, state.env.now.mono));
+                state.rpc.record_confirmation(group, status.schema, state.env.now.mono);
                 return true;
             }
             RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_queued => {
@@ -68,14 +68,14 @@ impl State {
         }
         // No schema entry is pending, so one that this leader has proposed in its term is applied.
         let (catalog, term) = (&ring.state.catalog, shard.group.term());
-        let synced = self.replication.synced_catalog.as_ref().filter(|(at, _)| *at == term);
+        let synced = self.schema_sync.synced_catalog.as_ref().filter(|(at, _)| *at == term);
         let changed = synced.map(|(_, old)| catalog.databases.tables_changed_since(&old.databases));
         let Some(change) = shard.plan_sync(&ring.state, has_buckets, changed) else { return };
         if basalt_runtime::buggify!("schema: a sync is compared with that of all tables") {
             assert_eq!(shard.plan_sync(&ring.state, has_buckets, None).as_ref(), Some(&change));
         }
         if shard.propose_schema(now, version, &change).is_ok() {
-            self.replication.synced_catalog = Some((term, catalog.clone()));
+            self.schema_sync.synced_catalog = Some((term, catalog.clone()));
         }
     }
 }

@@ -51,7 +51,7 @@ pub async fn handle_request(
         }
         _ if !instance.borrow().follows_group(group) => Ok(None),
         FollowerRequest::Execute { opened_by: None, .. } | FollowerRequest::BeginCopy { .. }
-            if instance.borrow().clients.is_draining =>
+            if instance.borrow().clients.is_draining() =>
         {
             Ok(None)
         }

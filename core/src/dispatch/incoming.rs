@@ -23,12 +23,9 @@ use crate::transport::frames::Urgency;
 use crate::transport::inflight_requests::{self, Caller};
 use crate::wait::{boxed, with_background};
 
-/// The number of arrivals for which the queue keeps room between turns.
-const QUEUE_CAPACITY_KEPT: usize = 256;
-
 /// Starts the oldest request that has arrived. Returns `false` if there is none.
 pub fn start_next(instance: &InstanceHandle) -> bool {
-    let Some((from, request)) = next_arrival(&mut instance.borrow_mut()) else { return false };
+    let Some((from, request)) = instance.borrow_mut().rpc.next_arrival() else { return false };
     // A client's statement is admitted like that of a local session.
     let forwarded = request.kind.forwarded();
     let is_admitted = forwarded.is_none() || instance.borrow().env.scheduler.try_admit(0);
@@ -73,7 +70,7 @@ pub fn send_released(state: &mut State) {
 
 /// Gives each request that has arrived a task, so that it can be interrupted or outlast the turn.
 pub fn spawn_all(instance: &InstanceHandle, state: &mut State) {
-    while let Some((from, request)) = next_arrival(state) {
+    while let Some((from, request)) = state.rpc.next_arrival() {
         spawn_request(instance, state, from, request);
     }
 }
@@ -88,14 +85,6 @@ pub fn spawn_request(
     let call = IncomingCall::register(instance, state, from, &request);
     let is_admitted = request.kind.forwarded().is_none();
     state.env.spawner.spawn(handle_request(call, request.kind, is_admitted));
-}
-
-#[inline]
-fn next_arrival(state: &mut State) -> Option<(PeerAddr, Request)> {
-    if state.rpc.arrived.is_empty() {
-        state.rpc.arrived.shrink_to(QUEUE_CAPACITY_KEPT);
-    }
-    state.rpc.arrived.pop_front()
 }
 
 fn is_retransmitted(state: &State, kind: &RequestKind) -> bool {

@@ -163,10 +163,11 @@ pub async fn dispatch(
             boxed(|| delegation::handle_request(instance, order)).await
         }
         RequestKind::CheckRoom => {
-            let State { disk_space, memory, env, replicas, .. } = &*instance.borrow();
+            let State { disk_space, memory, replication, env, replicas, .. } = &*instance.borrow();
             if disk_space.is_low(env, replicas) {
                 ResponseKind::Failed(disk_space.full_error())
-            } else if memory.replica.is_full || memory.usage(env, replicas).is_nearly_full() {
+            } else if replication.is_replica_full() || memory.usage(env, replicas).is_nearly_full()
+            {
                 ResponseKind::Failed(SqlError::new(SqlState::OutOfMemory, "out of memory"))
             } else {
                 ResponseKind::Done

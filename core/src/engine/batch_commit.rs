@@ -189,9 +189,7 @@ async fn send(
     let Ok(VotedShare { response, vote, committed }) = format::decode(payload, "batch vote") else {
         return (RpcOutcome::Unknown, None);
     };
-    let positions = &mut instance.borrow_mut().rpc.log_positions;
-    let position = positions.entry(group).or_default();
-    *position = (id.term, committed).max(*position);
+    instance.borrow_mut().txn.advance_log_position(group, id.term, committed);
     let vote = vote.and_then(|vote| ResponseKind::decode(vote).ok());
     (vote.map_or(RpcOutcome::Unknown, RpcOutcome::Response), Some(response))
 }

@@ -720,7 +720,7 @@ fn try_execute_on_leader(
         return FastPathResult::MustWait;
     }
     let began = state.env.now.mono;
-    let barrier = barrier_for(&mut state.replicas, &mut state.query, &local_result, call);
+    let barrier = barrier_for(&mut state.replicas, &mut state.txn, &local_result, call);
     FastPathResult::Done(outcome(&mut state.env, local_result, barrier, call, began))
 }
 

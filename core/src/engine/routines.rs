@@ -163,7 +163,7 @@ impl RoutineEngine for InstanceEngine {
     }
 
     fn statement_rng(&self) -> Rc<RefCell<Rng>> {
-        self.instance.borrow().query.resources.rng.clone()
+        self.instance.borrow().query.rng()
     }
 
     fn with_rng(&self, draw: &mut dyn FnMut(&mut Rng)) {

@@ -29,8 +29,6 @@ use crate::query::local::attempt::StatementResult;
 use crate::query::route::Route;
 use crate::query::sequences::remote_sequences::check_sequence_unchanged;
 use crate::query::sequences::sequence_prefetch;
-use crate::query::state::QueryState;
-use crate::query::state::shared_resources::WaitReason;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
@@ -46,6 +44,7 @@ use crate::txn::commit::forwarded_write;
 use crate::txn::commit::local_commit::commit_barrier_at;
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::reads::read_age;
+use crate::txn::state::{TxnState, WaitReason};
 use crate::wait::{self, boxed, unless_interrupted};
 
 /// The result of a statement, by where it was executed.
@@ -252,7 +251,7 @@ impl<'a> Dispatcher<'a> {
                     self.route.set(None);
                     let barrier = {
                         let state = &mut *self.instance.borrow_mut();
-                        barrier_for(&mut state.replicas, &mut state.query, &result, self.call)
+                        barrier_for(&mut state.replicas, &mut state.txn, &result, self.call)
                     };
                     return Ok(Break(ExecutionResult::Local(result, barrier)));
                 }
@@ -448,7 +447,7 @@ pub(super) fn outcome_without_rows(
 /// the statement's log index can name another entry in a later term.
 pub(super) fn barrier_for(
     replicas: &mut Replicas,
-    query: &mut QueryState,
+    txn: &mut TxnState,
     (result, wait): &StatementResult,
     call: &Call<'_>,
 ) -> Option<CommitBarrier> {
@@ -456,7 +455,7 @@ pub(super) fn barrier_for(
     let writes = !call.prepared.access.relations.writes.is_empty();
     let commits = writes && result.is_ok() && call.context.transaction.is_none();
     let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
-    Some(commit_barrier_at(replicas, query, index, reason))
+    Some(commit_barrier_at(replicas, txn, index, reason))
 }
 
 /// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's

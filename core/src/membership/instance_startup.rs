@@ -191,7 +191,7 @@ pub fn stop_if_entries_lost(instance: &InstanceHandle) {
             state.replicas.ring.as_ref().map(|r| &r.group),
             state.replicas.shard.as_ref().map(|s| &s.group),
         ];
-        let witnesses = state.replication.witnesses.values().map(|witness| &witness.group);
+        let witnesses = state.replication.witnesses().map(|(group, _)| group);
         let Some(detail) =
             groups.into_iter().flatten().chain(witnesses).find_map(Group::lost_entries)
         else {

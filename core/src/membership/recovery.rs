@@ -108,7 +108,7 @@ async fn start_recovered(
     let (ring, ring_state) =
         load_snapshot(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
     // An earlier attempt of this process may have loaded files that have since been moved aside.
-    instance.borrow_mut().cold.snapshot_files.clear();
+    instance.borrow_mut().replication.snapshots.forget_cold_files();
     let work = instance.borrow().env.work.clone();
     let log_bytes: u64 = data_log.entries.iter().map(|entry| entry.data.len() as u64).sum();
     let bytes_max = recoverable_bytes(instance).saturating_sub(log_bytes);
@@ -132,10 +132,7 @@ async fn start_recovered(
     let mut hard = start_witnesses(instance, identity, recovered.groups).await?;
     let state = &mut *instance.borrow_mut();
     hard.extend([(ring.group, ring.hard_state), (data.group, data.hard_state)]);
-    state.replication.persistence.start(log, &hard);
-    for (group, witness) in &state.replication.witnesses {
-        state.replication.persistence.release(*group, witness.applied.0);
-    }
+    state.replication.start_wal(log, &hard);
     for start in [&ring, &data] {
         if start.fresh {
             state.replication.persistence.mark_snapshot(start.group, &start.meta, start.meta.index);
@@ -148,9 +145,6 @@ async fn start_recovered(
                 .persistence
                 .release(start.group, loaded.fallback.unwrap_or(loaded.index));
             state.replication.snapshots.record_loaded(start.group, loaded);
-            if !loaded.newest_is_damaged {
-                state.replication.snapshots.needs_cleanup.insert(start.group);
-            }
             state.env.collector.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
         }
     }
@@ -197,7 +191,7 @@ async fn start_witnesses(
         witnesses.insert(group, Witness::new(member));
         hard_states.insert(group, start.hard_state);
     }
-    instance.borrow_mut().replication.witnesses = witnesses;
+    instance.borrow_mut().replication.restore_witnesses(witnesses);
     Ok(hard_states)
 }
 

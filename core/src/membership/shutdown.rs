@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_cluster::governor::Removal;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
@@ -52,13 +52,13 @@ pub async fn shut_down(instance: InstanceHandle) {
         if state.env.phase != Phase::Running {
             return state.env.stop(StopReason::Shutdown);
         }
-        if std::mem::replace(&mut state.clients.is_draining, true) {
+        if state.clients.is_draining() {
             return;
         }
         tracing::info!(sessions = state.clients.count(), "shutting down: draining sessions");
-        state.clients.wind_down();
+        state.clients.begin_drain();
         // Report at once, so that `basalt status` shows even a short drain.
-        state.membership.reports.next_report = state.env.now.mono;
+        state.membership.report_now(&state.env);
         state.env.now.mono + state.env.config.times.drain_timeout
     };
     drain_sessions(&instance, deadline).await;
@@ -181,8 +181,21 @@ fn is_successor_unannounced(state: &State) -> bool {
         && state.replicas.leader_of(group) != Some(own_id)
 }
 
+/// Handles the notice that the instance `id` was expelled, which stops this instance if it is that
+/// one. `instance` is the handle of `state`.
+pub fn on_expelled(instance: &InstanceHandle, state: &mut State, id: InstanceId) {
+    let runs = matches!(state.env.phase, Phase::Running | Phase::ShuttingDown);
+    if id == state.env.instance_id()
+        && runs
+        && !std::mem::replace(&mut state.membership.is_expelled, true)
+    {
+        state.env.phase = Phase::ShuttingDown;
+        state.env.spawner.spawn(stop_expelled(instance.clone()));
+    }
+}
+
 /// Stops an expelled instance, after terminating its sessions with SQLSTATE `57P01`.
-pub async fn stop_expelled(instance: InstanceHandle) {
+async fn stop_expelled(instance: InstanceHandle) {
     let late = instance.borrow().env.now.mono + EXPEL_TIMEOUT;
     while instance.borrow().clients.count() > 0 && instance.borrow().env.now.mono < late {
         instance.borrow().clients.shutdown();

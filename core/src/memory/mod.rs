@@ -332,7 +332,7 @@ impl State {
         let current = self.memory.usage(&self.env, &self.replicas);
         let may_block_writes = current.is_nearly_full() && uncounted > current.limit / 8;
         if may_block_writes || current.available(MemoryDemand::Delete) == 0 {
-            self.query.resources.plans.clear();
+            self.query.clear_plans();
         }
         let available = usize::try_from(
             self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Delete),
@@ -358,7 +358,7 @@ impl State {
     /// this check, so it also fails as [`Replicas::check_redundancy`] does.
     pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
         self.replicas.check_redundancy()?;
-        if let Some(replica) = &self.memory.replica.smallest_needed {
+        if let Some(replica) = self.replication.smallest_needed_replica() {
             admit_on(replica, &self.replicas, wanted)?;
         }
         let mut current = self.memory.usage(&self.env, &self.replicas);
@@ -389,7 +389,7 @@ impl State {
         if !fits_alone || !is_large(&self.env, sessions) || self.is_reclaiming_memory() {
             return;
         }
-        let waiting = self.clients.open.values().filter(|session| session.waits_for_client());
+        let waiting = self.clients.handles().filter(|session| session.waits_for_client());
         let is_cause = |budget: &Rc<Budget>| {
             budget.used() as u64 > (2 * wanted.bytes).max(LARGE_SESSION_BYTES_MIN)
         };
@@ -414,7 +414,7 @@ impl State {
         if !self.memory.budgets.instance.has_revoked_sessions() {
             return;
         }
-        for session in self.clients.open.values() {
+        for session in self.clients.handles() {
             if session.budget().is_some_and(|budget| budget.is_revoked()) {
                 session.reclaim_memory();
             }
@@ -452,7 +452,7 @@ impl State {
         let limit = self.memory.log_limit(&self.env);
         let will_be_compacted = |group: &Group| {
             group.node().log_bytes_to_free() as u64 > limit
-                && !self.replication.snapshots.failures.contains_key(&group.id())
+                && !self.replication.snapshots.is_failing(group.id())
         };
         let has_garbage = |shard: &ShardReplica| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0

@@ -107,7 +107,7 @@ fn expiry_activity(state: &State) -> ExpiryActivity {
     }
     let active_since = state.env.now.wall.since_2000() - RESTORE_IDLE_MAX_US;
     let restoring =
-        state.clients.sessions.iter().flat_map(|all| all.restored_databases(active_since));
+        state.clients.sessions().into_iter().flat_map(|all| all.restored_databases(active_since));
     ExpiryActivity { tables: state.expiry.progress(), restoring: restoring.collect() }
 }
 
@@ -158,7 +158,12 @@ impl State {
                 .as_ref()
                 .map(|shard| shard.load.scans(&shard.store))
                 .unwrap_or_default(),
-            counts: self.clients.sessions.iter().flat_map(|all| all.database_counters()).collect(),
+            counts: self
+                .clients
+                .sessions()
+                .into_iter()
+                .flat_map(|all| all.database_counters())
+                .collect(),
             cold: self
                 .cold
                 .statistics(&self.env, &self.replicas, &self.disk_space)

@@ -25,12 +25,12 @@ pub fn measure(state: &State) -> InstanceHealth {
         in_doubt: summarize_in_doubt(state),
         certificate_expiry: state.monitor.certificate_expiry,
         has_damaged_wal: has_damaged_wal(state),
-        damaged_relations: state.verify.damaged_relations,
-        is_replica_full: state.memory.replica.is_full,
+        damaged_relations: state.verify.damaged_relations(),
+        is_replica_full: state.replication.is_replica_full(),
         blocked_move_seconds: (state.replicas.outbound_migration())
             .and_then(|outbound| outbound.blocked_since)
             .map_or(0, |since| state.env.now.mono.since(since).as_secs()),
-        is_draining: state.clients.is_draining,
+        is_draining: state.clients.is_draining(),
     }
 }
 
@@ -105,7 +105,7 @@ fn summarize_in_doubt(state: &State) -> Option<InDoubtSummary> {
 
 /// Returns whether a segment that a verification has found damaged is still part of the WAL.
 fn has_damaged_wal(state: &State) -> bool {
-    let damaged = &state.verify.damaged_segments;
+    let damaged = state.verify.damaged_segments();
     let Some(wal) = state.replication.persistence.wal().filter(|_| !damaged.is_empty()) else {
         return false;
     };

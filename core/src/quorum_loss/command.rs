@@ -28,24 +28,24 @@ pub async fn recover(
     request: u64,
     plan_id: Option<String>,
 ) {
-    let was_busy = std::mem::replace(&mut instance.borrow_mut().membership.is_recovering, true);
+    let was_busy = std::mem::replace(&mut instance.borrow_mut().quorum_loss.is_recovering, true);
     let outcome = match was_busy {
         true => Err(SqlError::new(SqlState::ObjectInUse, "another recovery is in progress")),
         false => plan_or_apply(&instance, plan_id).await,
     };
     let state = &mut *instance.borrow_mut();
-    state.membership.is_recovering &= was_busy;
+    state.quorum_loss.is_recovering &= was_busy;
     state.send(from, Lane::Fast, Body::CommandReply { request, outcome });
 }
 
 async fn plan_or_apply(instance: &InstanceHandle, plan_id: Option<String>) -> SqlResult<String> {
-    instance.borrow_mut().membership.recovery_plan = None;
+    instance.borrow_mut().quorum_loss.pending_plan = None;
     let survey = survey(instance).await?;
     let ring = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.state.clone();
     let plan = RecoveryPlan::new(&ring, &survey)?;
     let (id, description) = (plan.id(), plan.describe(&ring));
     let Some(confirmed) = plan_id else {
-        instance.borrow_mut().membership.recovery_plan = Some(id.clone());
+        instance.borrow_mut().quorum_loss.pending_plan = Some(id.clone());
         return Ok(format!(
             "{description}\nMake sure that the expelled instances are stopped, not merely cut off. \
              Then repeat this\ncommand with --apply {id}"

@@ -16,4 +16,5 @@
 pub mod command;
 pub(crate) mod message;
 pub mod plan;
+pub mod state;
 pub mod survey;

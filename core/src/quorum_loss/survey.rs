@@ -91,9 +91,8 @@ impl State {
             shard: replica_facts(&shard.group, shard.applied)?,
             witnesses: self
                 .replication
-                .witnesses
-                .iter()
-                .map(|(id, own)| (*id, log_end(&own.group)))
+                .witnesses()
+                .map(|(group, _)| (group.id(), log_end(group)))
                 .collect(),
             catalog_schema: catalog.schema_version,
             schema_commits: (*metadata.drafts.committed).clone(),

@@ -39,27 +39,28 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Hands over leadership or starts a repair if this replica has a damaged file.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let now = state.env.now.mono;
-    if state.cold.is_repairing || now < state.cold.repair_not_before {
+    let (now, checks) = (state.env.now.mono, &mut state.replication.cold_checks);
+    if state.cold.is_repairing() || now < checks.repair_not_before {
         return;
     }
-    state.cold.repair_not_before = now + CHECK_INTERVAL;
-    if !state.cold.is_damage_confirmed || !state.cold.has_damaged_files(&state.replicas) {
+    checks.repair_not_before = now + CHECK_INTERVAL;
+    if !checks.is_damage_confirmed || !state.cold.has_damaged_files(&state.replicas) {
         return;
     }
     let Some(shard) = &mut state.replicas.shard else { return };
-    if shard.group.is_leader() && now >= state.cold.handover_not_before {
+    if shard.group.is_leader() && now >= checks.handover_not_before {
         // Choose at random, because the best candidate may be damaged too.
         let candidates: Vec<InstanceId> = shard.group.transfer_candidates().map(|p| p.id).collect();
         if let Some(successor) = state.env.rng.choose(&candidates) {
             tracing::warn!("a cold table has a damaged file: transferring leadership");
-            state.cold.handover_not_before = now + HANDOVER_INTERVAL;
+            checks.handover_not_before = now + HANDOVER_INTERVAL;
             shard.group.transfer_leader(*successor);
         }
     } else if let (Some(leader), Some(_)) = (shard.group.leader(), shard.follower_position()) {
         // Do not wait until a former leader has applied its speculated entries, because applying
         // them may require the damaged file.
-        (state.cold.is_repairing, shard.is_apply_paused) = (true, true);
+        state.cold.begin_repair();
+        shard.is_apply_paused = true;
         state.env.spawner.spawn(run(instance.clone(), shard.group.id(), leader));
     }
 }
@@ -68,18 +69,17 @@ async fn run(instance: InstanceHandle, group: GroupId, leader: InstanceId) {
     tracing::warn!("a cold table has a damaged file: fetching the leader's snapshot");
     let result = repair(&instance, group, leader).await;
     let state = &mut *instance.borrow_mut();
+    state.cold.end_repair(result.is_ok());
     match result {
         Ok(()) => {
             basalt_runtime::sometimes!("cold: a replica is repaired");
             tracing::info!("replaced the damaged files");
-            state.cold.repairs += 1;
         }
         Err(error) => {
             tracing::warn!(%error, "could not replace the damaged files");
-            state.cold.repair_not_before = state.env.now.mono + RETRY_DELAY;
+            state.replication.cold_checks.repair_not_before = state.env.now.mono + RETRY_DELAY;
         }
     }
-    state.cold.is_repairing = false;
     state.cold.update_throttle(&state.env, &mut state.replicas);
 }
 

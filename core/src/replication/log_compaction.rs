@@ -112,7 +112,7 @@ pub fn advance(instance: &InstanceHandle) {
             &state.disk_space,
             &pinned,
         );
-        pinned.extend(state.cold.group_wanting_snapshot(&state.replicas));
+        pinned.extend(state.replication.snapshots.group_wanting_snapshot(&state.replicas));
         state.replication.bump_idle_groups(&mut state.replicas, &pinned);
         let due = state.snapshots_due(&pinned);
         // Creating a snapshot includes a cleanup, so those groups need no separate one.

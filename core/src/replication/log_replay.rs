@@ -80,7 +80,7 @@ fn next_step(state: &State, block_start: LogIndex) -> Step {
     match next {
         None => Step::Stop,
         // A repair applies nothing, but cannot end without the entries up to its snapshot.
-        Some(next) if shard.applied >= block_start || state.cold.is_repairing => Step::Read(next),
+        Some(next) if shard.applied >= block_start || state.cold.is_repairing() => Step::Read(next),
         Some(_) if shard.is_out_of_memory() => Step::Wait(wait::RETRY_DELAY),
         Some(_) => Step::Wait(APPLY_PAUSE),
     }

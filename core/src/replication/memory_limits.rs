@@ -52,7 +52,7 @@ pub fn own_capacity(env: &Env, memory: &MemoryState, shard: &ShardReplica) -> u6
     if shard.has_replayed() {
         return limit;
     }
-    let others = memory.sample.uncounted + shard.group.node().log_bytes() as u64;
+    let others = memory.uncounted_bytes() + shard.group.node().log_bytes() as u64;
     limit.saturating_sub(others).max(limit / 100 * FULL_PERCENT)
 }
 
@@ -64,7 +64,7 @@ fn capacity_of(replica: ReplicaMemory) -> u64 {
 /// Updates the limits that this replica keeps to. Runs as part of housekeeping.
 pub fn advance(state: &mut State) {
     let now = state.env.now.mono;
-    if now < state.memory.replica.next_update {
+    if now < state.replication.limits.next_update {
         return;
     }
     let is_stuck = relieve_waiting_log(state);
@@ -72,10 +72,11 @@ pub fn advance(state: &mut State) {
     let Some(shard) = &mut state.replicas.shard else { return };
     shard.row_bytes_max = own_capacity(&state.env, &state.memory, shard);
     if !has_memory_reports {
-        log_transition(std::mem::replace(&mut state.memory.replica.is_full, is_stuck), is_stuck);
+        let was_full = std::mem::replace(&mut state.replication.limits.is_full, is_stuck);
+        log_transition(was_full, is_stuck);
         return;
     }
-    state.memory.replica.next_update = now + UPDATE_INTERVAL;
+    state.replication.limits.next_update = now + UPDATE_INTERVAL;
     let (group, leader) = (shard.group.id(), shard.group.leader());
     let is_leader = shard.group.is_leader();
     let voters = shard.group.membership().voters.iter().copied();
@@ -97,7 +98,7 @@ pub fn advance(state: &mut State) {
     let capacity = is_dispensable.then(|| capacity_of(own));
     let exceeds = |bytes: u64| capacity.is_some_and(|capacity| bytes > capacity);
 
-    let limits = &mut state.memory.replica;
+    let limits = &mut state.replication.limits;
     let smallest = smallest_in_quorum(&running, majority).or(needed);
     limits.smallest_needed = smallest.filter(|other| other.limit < own.limit);
     limits.capacity = capacity;
@@ -113,7 +114,7 @@ pub fn advance(state: &mut State) {
     }
     // The leader must keep the entries that follow a snapshot which is being fetched.
     let is_full = is_full && !state.replication.snapshots.fetching.contains_key(&group);
-    state.rpc.reachability.own_memory = Some(ReplicaMemory { is_full, ..own });
+    state.rpc.reachability.announce_memory(ReplicaMemory { is_full, ..own });
     if let (Some(shard), Some(capacity)) = (&mut state.replicas.shard, capacity) {
         shard.row_bytes_max = capacity;
     }
@@ -130,7 +131,7 @@ fn relieve_waiting_log(state: &mut State) -> bool {
     {
         state.transactions.revoke_old_snapshots(shard);
     }
-    let (now, waiting) = (state.env.now.mono, &mut state.memory.replica.waiting);
+    let (now, waiting) = (state.env.now.mono, &mut state.replication.limits.waiting);
     let is_waiting =
         |shard: &&mut ShardReplica| shard.is_out_of_memory() || shard.holds_back_deferred_writes();
     let Some(shard) = state.replicas.shard.as_mut().filter(is_waiting) else {
@@ -168,7 +169,7 @@ fn smallest_in_quorum(voters: &[Option<ReplicaMemory>], majority: usize) -> Opti
 fn measure(state: &mut State) -> ReplicaMemory {
     let rows = state.replicas.row_bytes();
     let is_creating = state.replication.is_creating_snapshot(&state.replicas);
-    let limits = &mut state.memory.replica;
+    let limits = &mut state.replication.limits;
     let peak = limits.recent_row_bytes.max(rows);
     if let Some(shard) = &state.replicas.shard {
         let newest = shard.group.node().snapshot().index;
@@ -182,7 +183,7 @@ fn measure(state: &mut State) -> ReplicaMemory {
     limits.recent_row_bytes = if is_creating { peak } else { rows };
     ReplicaMemory {
         limit: state.env.config.limits.memory,
-        uncounted: state.memory.sample.uncounted,
+        uncounted: state.memory.uncounted_bytes(),
         row_bytes: rows.max(limits.snapshot.1),
         is_full: false,
     }
@@ -202,7 +203,8 @@ fn serve_full_followers(state: &mut State) {
         };
         let capacity = capacity_of(memory);
         // The margin keeps rows that hover at the capacity from causing one snapshot after another.
-        let is_outdated = state.memory.replica.snapshot.1 > capacity && rows < capacity / 16 * 15;
+        let is_outdated =
+            state.replication.limits.snapshot.1 > capacity && rows < capacity / 16 * 15;
         let checkpoint = &mut state.replication.snapshots.checkpoint_index;
         if (is_outdated || newest <= follower.matched) && *checkpoint <= newest {
             *checkpoint = shard.applied;
@@ -223,7 +225,7 @@ fn serve_full_followers(state: &mut State) {
 /// fit. `is_catching_up` tells whether they are already committed.
 #[inline]
 pub fn refuses_entries(state: &State, group: GroupId, is_catching_up: bool) -> bool {
-    let limits = &state.memory.replica;
+    let limits = &state.replication.limits;
     let Some(shard) = &state.replicas.shard else { return false };
     if shard.group.id() != group || basalt_runtime::canary!(OverfillFollower) {
         return false;
@@ -268,7 +270,7 @@ pub async fn await_leader_memory(
         wait::pause(instance).await;
     }
     let state = &mut *instance.borrow_mut();
-    state.memory.replica.next_update = state.env.now.mono;
+    state.replication.limits.next_update = state.env.now.mono;
     advance(state);
 }
 
@@ -276,7 +278,7 @@ pub async fn await_leader_memory(
 /// do not fit.
 pub fn refuses_snapshot(state: &State, group: GroupId, leader: InstanceId) -> bool {
     let theirs = state.rpc.reachability.memory_of(leader).filter(|_| group != GroupId::RING);
-    let sizes = theirs.zip(state.memory.replica.capacity);
+    let sizes = theirs.zip(state.replication.limits.capacity);
     sizes.is_some_and(|(theirs, capacity)| theirs.row_bytes > capacity)
         && !basalt_runtime::canary!(OverfillFollower)
 }

@@ -310,9 +310,7 @@ fn start_request(
     }
     let address = state.rpc.address_of(&state.replicas, to)?;
     // Fail fast, because a message sent over a broken link is dropped silently.
-    if state.rpc.broken_links.contains(&address)
-        && state.rpc.reachability.relay_for(&address).is_none()
-    {
+    if state.rpc.is_link_broken(&address) && state.rpc.reachability.relay_for(&address).is_none() {
         // A relay is sought only for a watched peer.
         state.rpc.reachability.watch(to, Interest::Active, state.env.now.mono);
         return None;

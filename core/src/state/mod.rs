@@ -34,7 +34,7 @@ use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
-use crate::ddl::state::DecisionState;
+use crate::ddl::state::{DecisionState, SchemaSyncState};
 use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
 use crate::expiry::state::ExpiryState;
@@ -51,11 +51,13 @@ use crate::outbound::state::OutboundRequests;
 use crate::publisher::state::LogicalState;
 use crate::query::state::QueryState;
 use crate::query::state::shared_resources::StatementResources;
+use crate::quorum_loss::state::QuorumLossState;
 use crate::replicas::Replicas;
 use crate::replication::state::ReplicationState;
 use crate::security::state::SecurityState;
 use crate::term_scoped::TermScoped;
 use crate::transport::state::RpcState;
+use crate::txn::state::TxnState;
 use crate::verify::state::VerifyState;
 
 /// A task's shared handle to the instance's [`State`].
@@ -120,11 +122,14 @@ pub struct State {
     pub rpc: RpcState,
     pub notifications: NotificationDelivery,
     pub membership: MembershipState,
+    pub quorum_loss: QuorumLossState,
     pub replication: ReplicationState,
     pub cold: ColdState,
     pub disk_space: DiskSpace,
     pub feed: FeedState,
     pub query: QueryState,
+    pub txn: TxnState,
+    pub schema_sync: SchemaSyncState,
     pub analyze: AnalyzeState,
     pub expiry: ExpiryState,
     pub followers: FollowerState,
@@ -171,11 +176,14 @@ impl State {
             deadlines: Deadlines::default(),
             rpc: RpcState::new(boot),
             membership: MembershipState::default(),
+            quorum_loss: QuorumLossState::default(),
             replication: ReplicationState::default(),
             cold,
             disk_space: DiskSpace::default(),
             feed: FeedState::default(),
             query: QueryState::new(resources),
+            txn: TxnState::default(),
+            schema_sync: SchemaSyncState::default(),
             analyze: AnalyzeState::default(),
             expiry: ExpiryState::default(),
             followers: FollowerState::default(),

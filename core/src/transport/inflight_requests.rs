@@ -65,7 +65,7 @@ pub struct InflightRequests {
     next_keepalive: Mono,
     /// The number of requests that have ever been registered with a task.
     #[cfg(feature = "testing")]
-    pub tasks: u64,
+    tasks: u64,
 }
 
 impl InflightRequests {
@@ -139,6 +139,11 @@ impl InflightRequests {
     /// Returns the time at which [`InflightRequests::due_keepalives`] must be called next.
     pub fn next_wake(&self) -> Mono {
         if self.running.is_empty() { Mono::NEVER } else { self.next_keepalive }
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn task_count(&self) -> u64 {
+        self.tasks
     }
 }
 

@@ -101,7 +101,7 @@ const RETRANSMITTED_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub struct RequestDedup {
     /// This process's boot ID. Only requests that carry it are executed.
-    pub boot: BootId,
+    pub(super) boot: BootId,
     seen: SortedMap<PeerAddr, SeenIds>,
     /// The latest responses to requests that their callers retransmit, oldest first.
     responses: VecDeque<(PeerAddr, Response)>,
@@ -186,6 +186,11 @@ impl RequestDedup {
             basalt_runtime::sometimes!("requests: duplicate delivery");
         }
         is_new
+    }
+
+    /// Returns the boot ID that a request must carry for this process to execute it.
+    pub fn boot(&self) -> BootId {
+        self.boot
     }
 }
 

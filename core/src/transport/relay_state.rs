@@ -53,9 +53,9 @@ pub struct Reachability {
     /// The relay of each suspect that has one.
     routes: BTreeMap<InstanceId, InstanceId>,
     /// The entries of `routes`, keyed by address.
-    pub relays: BTreeMap<PeerAddr, PeerAddr>,
+    pub(super) relays: BTreeMap<PeerAddr, PeerAddr>,
     /// The memory that this instance describes in the probes of its replica set.
-    pub own_memory: Option<ReplicaMemory>,
+    pub(super) own_memory: Option<ReplicaMemory>,
 }
 
 impl Reachability {
@@ -215,5 +215,10 @@ impl Reachability {
             }
         };
         self.peers.iter().map(hello).collect()
+    }
+
+    /// Sets the memory that this replica reports to the others in its probes.
+    pub fn announce_memory(&mut self, memory: ReplicaMemory) {
+        self.own_memory = Some(memory);
     }
 }

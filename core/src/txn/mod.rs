@@ -37,3 +37,4 @@ pub mod open_transactions;
 pub mod reads;
 pub mod remote;
 pub mod snapshots;
+pub mod state;

@@ -193,9 +193,7 @@ impl State {
     pub fn expire_transactions(&mut self) {
         let now = self.env.now.mono;
         self.transactions.drop_old_pins(now);
-        let overdue = self.rpc.reconnect_deadlines.iter().filter(|(_, deadline)| **deadline <= now);
-        for peer in overdue.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
-            self.rpc.reconnect_deadlines.remove(&peer);
+        for peer in self.rpc.take_lost_peers(now) {
             self.abort_transactions_of(&peer);
         }
         if self.transactions.count() == 0 {

@@ -61,11 +61,10 @@ impl FileCheck<'_> {
             let shard = state.replicas.shard.as_ref().ok_or_else(starting)?;
             // A restart also needs the files that have been replaced since the newest snapshot. If
             // one of them is damaged, the instance takes another snapshot.
-            let replaced = state.cold.snapshot_files.get(&shard.group.node().snapshot().index);
+            let replaced =
+                state.replication.snapshots.cold_files(shard.group.node().snapshot().index);
             let mut kinds = BTreeMap::new();
-            kinds.extend(
-                replaced.into_iter().flatten().map(|file| (file.name(), FileKind::Snapshot)),
-            );
+            kinds.extend(replaced.iter().map(|file| (file.name(), FileKind::Snapshot)));
             kinds.extend(shard.store.cold_files().map(|file| (file.name(), FileKind::Cold)));
             (state.cold.space.clone(), kinds)
         };

@@ -188,7 +188,7 @@ impl Instance {
                     && shard.applied == shard.group.node().snapshot().index
                     && !shard.has_speculative_entries()
             }),
-            is_flushing: state.cold.is_flushing,
+            is_flushing: state.cold.is_flushing(),
         }
     }
 
@@ -206,7 +206,7 @@ impl Instance {
             ring_waiters: state.replicas.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.rpc.requests.count() as u64,
             serving: state.rpc.inflight.count() as u64,
-            streams: (state.rpc.streams.count() + state.query.held_writes.len()) as u64,
+            streams: (state.rpc.streams.count() + state.query.held_write_count()) as u64,
             steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
             exclusive_locks: state.env.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
@@ -229,10 +229,7 @@ impl Instance {
             snapshot_readers: state.replication.snapshots.readers() as u64,
             log_bytes: state.replication.persistence.wal().map_or(0, Wal::bytes_retained),
             snapshot_interval: state.replicas.snapshot_interval(&state.env),
-            cold_jobs: [state.cold.is_flushing, state.cold.is_compacting, state.cold.is_repairing]
-                .map(u64::from)
-                .iter()
-                .sum(),
+            cold_jobs: state.cold.running_jobs(),
             cold_snapshots: of_store(Store::retained_states),
             obsolete_files: state.cold.space.obsolete_files() as u64,
             corrupt_blocks: state.cold.space.counters().corrupt_blocks,
@@ -255,14 +252,15 @@ impl Instance {
     pub fn essential_cold_files(&self) -> BTreeSet<std::sync::Arc<str>> {
         let state = self.state.borrow();
         let Some(shard) = &state.replicas.shard else { return BTreeSet::new() };
-        let of_snapshot = state.cold.snapshot_files.get(&shard.group.node().snapshot().index);
-        let files = shard.store.cold_files().chain(of_snapshot.into_iter().flatten());
+        let of_snapshot =
+            state.replication.snapshots.cold_files(shard.group.node().snapshot().index);
+        let files = shard.store.cold_files().chain(of_snapshot);
         files.filter(|file| file.is_present()).map(|file| file.name().path()).collect()
     }
 
     /// Returns the boot ID that a request must carry for this process to execute it.
     pub fn boot_id(&self) -> crate::message::BootId {
-        self.state.borrow().rpc.request_dedup.boot
+        self.state.borrow().rpc.request_dedup.boot()
     }
 
     /// Returns the bytes in the store beyond the latest row versions and their index entries. This
@@ -293,7 +291,7 @@ impl Instance {
 
     /// Returns the ID of the recovery plan that awaits an operator's confirmation, if any.
     pub fn recovery_plan(&self) -> Option<String> {
-        self.state.borrow().membership.recovery_plan.clone()
+        self.state.borrow().quorum_loss.pending_plan().map(str::to_owned)
     }
 
     /// Returns whether the instance has finished startup and is not shutting down.
@@ -411,7 +409,7 @@ impl Instance {
         let state = self.state.borrow();
         let ring = state.replicas.ring.as_ref().map(|ring| (&ring.group, ring.applied));
         let shard = state.replicas.shard.as_ref().map(|shard| (&shard.group, shard.applied));
-        let witnesses = state.replication.witnesses.values().map(|own| (&own.group, own.applied.0));
+        let witnesses = state.replication.witnesses();
         for (group, applied) in [ring, shard].into_iter().flatten().chain(witnesses) {
             visit(view(group, applied, group.node().id(), now.mono));
         }

@@ -229,10 +229,8 @@ fn replica_and_arbiter_are_replaced_after_losing_their_disks() {
 fn witness_bounds_its_wal_and_restarts_from_a_snapshot_mark() {
     let mut world = two_replicas_and_a_witness();
     let witness = |s: &State| {
-        (
-            s.replication.witnesses[&SET].group.node().snapshot().index,
-            s.replication.witnesses[&SET].applied.0,
-        )
+        let (group, applied) = s.replication.witnesses().find(|(own, _)| own.id() == SET).unwrap();
+        (group.node().snapshot().index, applied)
     };
     for round in 0..1_100 {
         world.query(0, CONN, &format!("UPDATE t SET v = '{round}'"));

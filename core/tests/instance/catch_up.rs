@@ -22,7 +22,7 @@ fn newest_snapshot(world: &World, at: usize) -> LogIndex {
 }
 
 fn fetched_snapshot(world: &World) -> Option<LogIndex> {
-    let fetch = |s: &State| Some(s.replication.snapshots.fetching.get(&GroupId(1))?.index);
+    let fetch = |s: &State| s.replication.snapshots.fetch_index(GroupId(1));
     world.state(FOLLOWER, fetch)
 }
 
@@ -52,7 +52,7 @@ fn follower_catches_up_from_the_wal_across_a_snapshot() {
     update(&mut world, ROWS / 2);
     world.start(FOLLOWER);
     // Entries are lost once, so that the leader must go back in its WAL.
-    let bytes_read = |world: &World| world.state(LEADER, |s| s.replication.catch_up.bytes_read);
+    let bytes_read = |world: &World| world.state(LEADER, |s| s.replication.catch_up_bytes_read());
     let deadline = world.now + 5_000 * MS;
     while bytes_read(&world) < 4 * LOG_LIMIT {
         assert!(world.now < deadline, "the leader does not read its WAL");

@@ -110,7 +110,7 @@ fn table_dropped_during_a_compaction_leaves_no_files() {
     let mut session = Session::new();
     session.load();
     session.world.nodes[0].write_time = 3 * MS;
-    while !session.world.state(0, |s| s.cold.is_compacting) {
+    while !session.world.state(0, |s| s.cold.is_compacting()) {
         session.expect("update t set v = v + 1 where id < 60", "UPDATE 59");
     }
     session.expect("drop table t", "DROP TABLE");

@@ -193,7 +193,7 @@ fn write_waits_for_the_memory_that_a_flush_has_freed() {
     world.run(Duration::from_millis(200));
     let set_resident = |world: &World, resident| {
         let mut state = world.nodes[0].instance.as_ref().unwrap().state().borrow_mut();
-        state.memory.sample.resident = resident;
+        state.memory.set_resident_bytes(resident);
     };
     change_limits(world, |limits| limits.memory = 1 << 30);
     set_resident(world, 2 << 30);
@@ -258,7 +258,7 @@ fn damaged_follower_with_a_full_log_is_repaired() {
     };
     let mut session = loaded_replica_set();
     session.expect("create table m (note text)", "CREATE TABLE");
-    change_damaged(&session.world, |state| state.cold.repair_not_before = Mono::NEVER);
+    change_damaged(&session.world, |state| state.replication.delay_repair(Mono::NEVER));
     damage_files(&mut session.world, 0);
     session.expect(TOTALS, "ERROR XX001");
     let world = &mut session.world;
@@ -268,13 +268,13 @@ fn damaged_follower_with_a_full_log_is_repaired() {
     change_damaged(world, |state| {
         state.env.config.limits.log_before_snapshot = 8 << 10;
         state.env.config.limits.cold.write_buffer = 1;
-        state.cold.flush_not_before = Mono::NEVER;
+        state.cold.delay_flush(Mono::NEVER);
     });
     world.connect(1, OTHER);
     world.expect(1, OTHER, &[("insert into t values (0, 0, '')", "INSERT 0 1")]);
     world.expect(1, OTHER, &[("insert into m values (repeat('x', 1000000))", "INSERT 0 1"); 7]);
     assert!(world.state(0, |state| state.refuses_entries(GroupId(1), false)));
-    change_damaged(world, |state| state.cold.repair_not_before = Mono::default());
+    change_damaged(world, |state| state.replication.delay_repair(Mono::default()));
     world.run(Duration::from_secs(10));
     assert_eq!(statistics(world, 0).damaged_files, 0);
 }
@@ -285,7 +285,7 @@ fn damaged_follower_with_a_full_log_is_repaired() {
 fn damaged_former_leader_with_unapplied_entries_is_repaired() {
     let delay_repair = |world: &World, until| {
         let instance = world.nodes[0].instance.as_ref().unwrap();
-        instance.state().borrow_mut().cold.repair_not_before = until;
+        instance.state().borrow_mut().replication.delay_repair(until);
     };
     let mut session = loaded_replica_set();
     session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "SELECT 1");

@@ -30,7 +30,7 @@ fn has_staged_intents(world: &World, at: usize) -> bool {
 fn run_into_commit(world: &mut World, sql: &str) {
     world.connect(0, OTHER);
     world.query(0, OTHER, sql);
-    let flushed = |world: &World| world.state(0, |s| s.cold.flush_rounds);
+    let flushed = |world: &World| world.state(0, |s| s.cold.flush_rounds());
     assert!((0..20_000).any(|_| {
         world.run(Duration::from_millis(1));
         has_staged_intents(world, 0)

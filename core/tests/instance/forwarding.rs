@@ -191,11 +191,11 @@ fn forwarded_statement_gets_a_task_only_if_it_waits() {
     let mut tasks_for = |sql: &str, tag: &str| {
         // The first execution is planned in a task.
         world.expect(FORWARDER, CONN, &[(sql, tag)]);
-        let before = world.state(0, |state| state.rpc.inflight.tasks);
+        let before = world.state(0, |state| state.rpc.inflight.task_count());
         for _ in 0..STATEMENTS {
             world.expect(FORWARDER, CONN, &[(sql, tag)]);
         }
-        world.state(0, |state| state.rpc.inflight.tasks) - before
+        world.state(0, |state| state.rpc.inflight.task_count()) - before
     };
     // The instances also exchange a few requests of their own.
     assert!(tasks_for("select v from t where id = 1", "SELECT 1") < STATEMENTS / 2);
@@ -230,7 +230,7 @@ fn steps_of_commits_get_no_task() {
             ];
             world.expect(0, CONN, &statements);
         }
-        (1..3).map(|at| world.state(at, |state| state.rpc.inflight.tasks)).sum::<u64>()
+        (1..3).map(|at| world.state(at, |state| state.rpc.inflight.task_count())).sum::<u64>()
     };
     // The first run plans its statements in tasks.
     let before = tasks_after_run();

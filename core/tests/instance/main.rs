@@ -419,7 +419,7 @@ fn ring_leader_keeps_idle_report_rate_with_learners_and_an_offline_instance() {
     let mut reports = std::collections::BTreeSet::new();
     for _ in 0..500 {
         world.run(Duration::from_millis(10));
-        reports.insert(world.state(leader, |s| s.membership.reports.next_report));
+        reports.insert(world.state(leader, |s| s.membership.next_report()));
     }
     // The idle rate is four reports per second. It is twenty only while a learner is catching up.
     assert!(reports.len() <= 22, "{} reports in five seconds", reports.len());
@@ -436,12 +436,12 @@ fn join_replies_are_queued_only_while_joining_and_are_bounded() {
         world.push(0, MS, NodeInput::Event(Box::new(event)));
     }
     world.run(Duration::from_secs(1));
-    assert_eq!(world.state(0, |s| s.membership.join_replies.len()), 0);
+    assert_eq!(world.state(0, |s| s.membership.join_reply_count()), 0);
     let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
     let state = &mut *instance.borrow_mut();
     state.env.phase = Phase::Joining;
     (0..100).for_each(|_| state.membership.on_join_reply(&state.env, reply()));
-    assert_eq!(state.membership.join_replies.len(), 16);
+    assert_eq!(state.membership.join_reply_count(), 16);
 }
 
 #[test]
@@ -711,16 +711,20 @@ fn rejected_clients_get_an_error_after_their_startup_message() {
         let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
         world.push(0, 0, NodeInput::Event(Box::new(accepted)));
         world.run(Duration::from_millis(1));
-        assert_eq!(world.state(0, |s| s.clients.rejected.len()), 1, "{conn:?} should be pending");
+        assert_eq!(world.state(0, |s| s.clients.rejected_count()), 1, "{conn:?} should be pending");
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
         world.send(0, conn, startup);
         world.run(Duration::from_millis(1));
-        assert_eq!(world.state(0, |s| s.clients.rejected.len()), 0, "{conn:?} should be rejected");
+        assert_eq!(
+            world.state(0, |s| s.clients.rejected_count()),
+            0,
+            "{conn:?} should be rejected"
+        );
     }
     // A client that never sends a startup message is disconnected after a timeout.
     let accepted =
         Event::Accepted { conn: ConnId(251), kind: ConnKind::Postgres, remote: "x".into() };
     world.push(0, 0, NodeInput::Event(Box::new(accepted)));
     world.run(Duration::from_secs(6));
-    assert_eq!(world.state(0, |s| s.clients.rejected.len()), 0);
+    assert_eq!(world.state(0, |s| s.clients.rejected_count()), 0);
 }

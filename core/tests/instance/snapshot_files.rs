@@ -175,7 +175,7 @@ fn latest_snapshot(world: &World, at: usize) -> LogIndex {
 }
 
 fn is_fetching(world: &World, at: usize) -> bool {
-    world.state(at, |s| s.replication.snapshots.fetching.contains_key(&GroupId(1)))
+    world.state(at, |s| s.replication.snapshots.fetch_index(GroupId(1)).is_some())
 }
 
 /// Checks that the leader retains its log for a follower that has fetched a snapshot and then
@@ -877,7 +877,7 @@ fn snapshot_chunks_are_pipelined() {
     }
     let mut peak = 0;
     while is_fetching(&world, follower) {
-        let early = |s: &State| s.replication.snapshots.fetching[&GroupId(1)].buffered.len();
+        let early = |s: &State| s.replication.snapshots.buffered_chunks(GroupId(1));
         peak = peak.max(world.state(follower, early));
         world.run(Duration::from_micros(100));
     }

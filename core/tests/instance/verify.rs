@@ -128,7 +128,7 @@ fn a_replica_that_is_down_makes_the_verification_incomplete() {
     let message = verify(&mut world).unwrap_err();
     assert!(message.starts_with("verification is incomplete:\n  Instance "), "{message}");
     world.run(Duration::from_secs(11));
-    assert_eq!(world.state(0, |s| s.verify.pins.len()), 0);
+    assert_eq!(world.state(0, |s| s.verify.pin_count()), 0);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use basalt_runtime::{Mono, PeerAddr};
 #[derive(Debug, Default)]
 pub struct Discovery {
     /// The time since which a local Raft group has had no known leader.
-    pub leaderless_since: Option<Mono>,
+    pub(in crate::membership) leaderless_since: Option<Mono>,
     pub(in crate::membership) next_warning: Mono,
     /// The addresses that replied but do not belong to this cluster.
     pub(in crate::membership) unknown_peers: BTreeMap<PeerAddr, UnknownPeer>,

@@ -72,7 +72,7 @@ enum FileState {
 #[derive(Debug, Default)]
 pub struct PeerFile {
     /// The addresses from the file that may be contacted to rejoin.
-    pub addresses: Vec<String>,
+    pub(in crate::membership) addresses: Vec<String>,
     file: FileState,
     /// The ring's applied index, and whether the replica set had a quorum without this instance,
     /// when the `members` file was last checked for being up to date. The check is skipped until

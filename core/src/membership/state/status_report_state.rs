@@ -9,8 +9,8 @@ use crate::message::GroupReport;
 /// This instance's last report to the ring leader, and the progress of its registration.
 #[derive(Debug, Default)]
 pub struct ReportState {
-    pub next_report: Mono,
-    pub last_report: Vec<GroupReport>,
+    pub(in crate::membership) next_report: Mono,
+    pub(in crate::membership) last_report: Vec<GroupReport>,
     /// The ring leader at the time of the last report.
     pub(in crate::membership) reported_to: Option<InstanceId>,
     pub(in crate::membership) is_bootstrapping: bool,

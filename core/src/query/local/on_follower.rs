@@ -172,7 +172,7 @@ impl State {
     #[inline]
     fn may_follow_for(&self, snapshot: QuerySnapshot) -> bool {
         self.replicas.is_following(&self.env)
-            && !(self.clients.is_draining && snapshot == QuerySnapshot::NewTransaction)
+            && !(self.clients.is_draining() && snapshot == QuerySnapshot::NewTransaction)
     }
 
     /// Tries to execute a query on this follower within the current turn. Returns `Pending`,

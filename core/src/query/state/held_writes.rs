@@ -13,12 +13,12 @@ use basalt_types::RowWrite;
 /// The outcome of a DML fragment on one replica set.
 pub struct HeldWrites {
     /// The attempt that computed the writes. They are discarded when it ends.
-    pub progress: TransactionProgress,
+    pub(in crate::query) progress: TransactionProgress,
     pub writes: Vec<RowWrite>,
     pub orders: Vec<RowOrder>,
     pub locks: ConstraintLocks,
     /// The number and total size of the writes.
-    pub size: Traffic,
+    pub(in crate::query) size: Traffic,
     /// The reservation for the writes.
     pub memory: Memory,
 }

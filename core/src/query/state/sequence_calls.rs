@@ -15,9 +15,9 @@ pub type SequenceKey = (TableId, CatalogVersion, bool);
 /// A call that waits for at least one value, and at most `count`.
 #[derive(Debug)]
 pub struct WaitingCall {
-    pub count: u64,
+    pub(in crate::query) count: u64,
     /// The receiver of the values. It is dropped if the earlier calls have taken all of them.
-    pub resolver: Resolver<SqlResult<Vec<i64>>>,
+    pub(in crate::query) resolver: Resolver<SqlResult<Vec<i64>>>,
 }
 
 /// The calls for which no request has been sent yet, in the order in which they began.

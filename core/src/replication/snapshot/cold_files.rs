@@ -12,12 +12,10 @@ use basalt_runtime::DiskError;
 use basalt_storage::lsm::{COLD_DIR, FileName};
 use basalt_storage::snapshot::{self, SnapshotError};
 
-use crate::cold::state::ColdState;
-use crate::disk_space::state::DiskSpace;
-use crate::env::Env;
 use crate::replicas::Replicas;
 use crate::replication::snapshot::file::read_cold_files;
 use crate::replication::state::ReplicationState;
+use crate::replication::state::snapshot::{Files, SnapshotState};
 use crate::state::{InstanceHandle, State};
 
 /// The time without a flush or compaction after which the instance counts as idle.
@@ -39,9 +37,11 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
     let indexes = snapshot::file::list(&disk, group).await;
     let mut is_complete = indexes.is_ok();
     for index in indexes.unwrap_or_default() {
-        if !instance.borrow().cold.snapshot_files.contains_key(&index) {
+        if !instance.borrow().replication.snapshots.cold_files.contains_key(&index) {
             match read_cold_files(instance, group, index).await {
-                Ok(files) => instance.borrow_mut().cold.retain_snapshot_files(index, files),
+                Ok(files) => {
+                    instance.borrow_mut().replication.snapshots.retain_cold_files(index, files)
+                }
                 // The next startup may be able to read this snapshot, and to need it.
                 Err(SnapshotError::Disk(_)) => is_complete = false,
                 Err(_) => {}
@@ -53,37 +53,35 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
     if is_complete { space.find_orphans().await } else { Ok(()) }
 }
 
-impl ColdState {
+impl SnapshotState {
     /// Keeps `files` on the disk until the snapshot at `index` is removed.
-    pub fn retain_snapshot_files(&mut self, index: LogIndex, files: crate::cold::state::Files) {
-        self.snapshot_files.insert(index, files);
+    pub fn retain_cold_files(&mut self, index: LogIndex, files: Files) {
+        self.cold_files.insert(index, files);
+    }
+
+    /// Requests a snapshot of the replica set that is later than `index`.
+    pub fn request_after(&mut self, index: LogIndex) {
+        self.wanted_after = self.wanted_after.max(Some(index));
     }
 
     /// Returns the replica set if it needs a new snapshot because of its cold files.
     pub fn group_wanting_snapshot(&self, replicas: &Replicas) -> Option<GroupId> {
         let group = &replicas.shard.as_ref()?.group;
-        (group.node().snapshot().index <= self.snapshot_wanted_after?).then(|| group.id())
+        (group.node().snapshot().index <= self.wanted_after?).then(|| group.id())
     }
+}
 
-    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live`
-    /// bytes of current files.
-    fn garbage_limit(
-        &self,
-        env: &Env,
-        replicas: &Replicas,
-        disk_space: &DiskSpace,
-        live: u64,
-        cost: u64,
-    ) -> u64 {
-        if disk_space.is_low(env, replicas) {
-            cost / 4
-        } else if env.now.mono.since(self.changed_at) >= IDLE_AFTER {
-            // Without cold tables, such as after deferred writes, no later garbage would free them.
-            if replicas.has_cold_tables() { cost.max(live / IDLE_GARBAGE_DIVISOR) } else { 0 }
-        } else {
-            (live / BUSY_GARBAGE_DIVISOR)
-                .max(BUSY_GARBAGE_INTERVALS * replicas.snapshot_interval(env))
-        }
+/// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live` bytes
+/// of current files.
+fn garbage_limit(state: &State, live: u64, cost: u64) -> u64 {
+    let State { cold, env, replicas, disk_space, .. } = state;
+    if disk_space.is_low(env, replicas) {
+        cost / 4
+    } else if cold.time_since_change(env.now.mono) >= IDLE_AFTER {
+        // Without cold tables, such as after deferred writes, no later garbage would free them.
+        if replicas.has_cold_tables() { cost.max(live / IDLE_GARBAGE_DIVISOR) } else { 0 }
+    } else {
+        (live / BUSY_GARBAGE_DIVISOR).max(BUSY_GARBAGE_INTERVALS * replicas.snapshot_interval(env))
     }
 }
 
@@ -102,30 +100,23 @@ impl State {
             return;
         };
         let (group, newest) = (shard.group.id(), shard.group.node().snapshot().index);
-        self.cold.fetched.take_if(|(index, _)| *index <= shard.applied);
+        self.replication.snapshots.fetched_files.take_if(|(index, _)| *index <= shard.applied);
         let live: BTreeMap<FileName, u64> =
             shard.store.cold_files().map(|f| (f.name(), f.bytes())).collect();
         let obsolete_in = |index| {
-            let files = self.cold.snapshot_files.get(&index).into_iter().flatten();
+            let files = self.replication.snapshots.cold_files(index).iter();
             files.filter(|file| !live.contains_key(&file.name()))
         };
         let fallback = self.replication.snapshots.fallback.get(&group).copied();
         let obsolete = obsolete_in(newest).chain(fallback.into_iter().flat_map(obsolete_in));
         let obsolete: BTreeSet<_> = obsolete.map(|file| (file.name(), file.bytes())).collect();
         let garbage: u64 = obsolete.iter().map(|(_, bytes)| bytes).sum();
-        let is_due = garbage
-            > self.cold.garbage_limit(
-                &self.env,
-                &self.replicas,
-                &self.disk_space,
-                live.values().sum(),
-                shard.store.bytes(),
-            );
+        let is_due = garbage > garbage_limit(self, live.values().sum(), shard.store.bytes());
         if !is_due && !obsolete_in(newest).any(|file| file.is_damaged()) {
             return;
         }
         basalt_runtime::sometimes!("cold: a snapshot is taken to free files");
-        self.cold.snapshot_wanted_after = self.cold.snapshot_wanted_after.max(Some(newest));
+        self.replication.snapshots.request_after(newest);
         // Only a leader can append the entry that a further snapshot needs.
         let is_stuck = !shard.group.is_leader() && shard.applied == newest;
         let snapshots = &self.replication.snapshots;

@@ -12,12 +12,11 @@ use basalt_storage::snapshot::SnapshotError;
 
 use crate::cold::message::ColdRequest;
 use crate::cold::read::read_error;
-use crate::cold::state::{ColdState, Files};
 use crate::message::{RequestKind, ResponseKind};
-use crate::replicas::Replicas;
 use crate::replication::copy_rate;
+use crate::replication::state::snapshot::Files;
 use crate::rpc::client::call_instance;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
@@ -32,8 +31,7 @@ pub async fn handle_request(instance: &InstanceHandle, request: ColdRequest) -> 
     let (name, offset) = match request {
         ColdRequest::ReadFile { name, offset } => (FileName(name), offset),
         ColdRequest::FindSnapshot { after } => {
-            let state = &mut *instance.borrow_mut();
-            return state.cold.find_snapshot(&state.replicas, after);
+            return find_snapshot(&mut instance.borrow_mut(), after);
         }
     };
     let space = instance.borrow().cold.space.clone();
@@ -49,27 +47,20 @@ pub async fn handle_request(instance: &InstanceHandle, request: ColdRequest) -> 
     }
 }
 
-impl ColdState {
-    fn find_snapshot(&mut self, replicas: &Replicas, after: LogIndex) -> ResponseKind {
-        let leads = replicas.shard.as_ref().filter(|shard| shard.group.is_leader());
-        let Some(shard) =
-            leads.filter(|s| after <= s.group.last_index() && !self.has_damaged_files(replicas))
-        else {
-            return ResponseKind::NotLeader(None);
-        };
-        let index = shard.group.node().snapshot().index;
-        if index > after {
-            return ResponseKind::Applied { index };
-        }
-        self.snapshot_wanted_after = self.snapshot_wanted_after.max(Some(after));
-        ResponseKind::Done
+fn find_snapshot(state: &mut State, after: LogIndex) -> ResponseKind {
+    let State { cold, replication, replicas, .. } = state;
+    let leads = replicas.shard.as_ref().filter(|shard| shard.group.is_leader());
+    let Some(shard) =
+        leads.filter(|s| after <= s.group.last_index() && !cold.has_damaged_files(replicas))
+    else {
+        return ResponseKind::NotLeader(None);
+    };
+    let index = shard.group.node().snapshot().index;
+    if index > after {
+        return ResponseKind::Applied { index };
     }
-
-    /// Returns whether a cold table of this replica has a damaged file.
-    pub fn has_damaged_files(&self, replicas: &Replicas) -> bool {
-        let shard = replicas.shard.as_ref().filter(|_| self.space.counters().corrupt_blocks > 0);
-        shard.is_some_and(|shard| shard.store.cold_files().any(|file| file.is_damaged()))
-    }
+    replication.snapshots.request_after(after);
+    ResponseKind::Done
 }
 
 /// The leader from which a snapshot's files are fetched.
@@ -89,7 +80,7 @@ impl FileSource<'_> {
         if missing.len() < files.len() {
             basalt_runtime::sometimes!("cold: a transfer skips the files that the follower has");
         }
-        self.instance.borrow_mut().cold.fetched = Some((index, files));
+        self.instance.borrow_mut().replication.snapshots.fetched_files = Some((index, files));
         for group in missing.chunks(CONCURRENT_FILES) {
             let fetched = wait::join(group.iter().map(|file| self.fetch_file(file))).await;
             fetched.into_iter().collect::<Result<(), _>>()?;

@@ -78,7 +78,7 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     let Some(writer) = written? else { return Ok(()) };
     writer.finish().await?;
     if let Some(files) = cold_files {
-        instance.borrow_mut().cold.retain_snapshot_files(position.index, files);
+        instance.borrow_mut().replication.snapshots.retain_cold_files(position.index, files);
     }
     {
         let state = &mut *instance.borrow_mut();
@@ -172,7 +172,8 @@ async fn remove_obsolete_files(
     let Some(needed) = needed else { return Ok(()) };
     snapshot::file::clean(&disk, group, &needed).await?;
     if group != GroupId::RING {
-        instance.borrow_mut().cold.snapshot_files.retain(|index, _| needed.contains(index));
+        let snapshots = &mut instance.borrow_mut().replication.snapshots;
+        snapshots.cold_files.retain(|index, _| needed.contains(index));
     }
     Ok(())
 }
@@ -309,7 +310,7 @@ impl State {
             feed: shard.feed.clone(),
             format: shard.applied_format(),
         };
-        self.cold.round_before_snapshot = None;
+        self.cold.on_snapshot_begun();
         let state = encode_position(&position, &shard.store, index);
         let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };
         let scan = shard.begin_snapshot(&meta);

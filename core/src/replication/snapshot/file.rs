@@ -11,7 +11,7 @@ use basalt_storage::{DiskHandle, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use bytes::Bytes;
 
-use crate::cold::state::Files;
+use crate::replication::state::snapshot::Files;
 use crate::replication::state::snapshot::UnloadedStore;
 use crate::state::{InstanceHandle, State};
 use crate::wait::next_turn;
@@ -80,7 +80,7 @@ async fn read_shard(
             return Err(SnapshotError::Corrupt(format!("the file {path} is missing")));
         }
     }
-    instance.borrow_mut().cold.retain_snapshot_files(load.meta().index, files);
+    instance.borrow_mut().replication.snapshots.retain_cold_files(load.meta().index, files);
     Ok((
         read_rows(instance, reader, UnloadedStore { store, load }, bytes_max, &|| {}).await?,
         position,

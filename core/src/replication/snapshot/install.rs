@@ -135,7 +135,7 @@ pub async fn fetch(
     writer.finish().await?;
     if let StagedSnapshot::Shard(fetched) = &staged {
         let files = fetched.0.store.cold_files().cloned().collect();
-        instance.borrow_mut().cold.retain_snapshot_files(index, files);
+        instance.borrow_mut().replication.snapshots.retain_cold_files(index, files);
     }
     Ok(staged)
 }

@@ -29,7 +29,7 @@ pub fn origin(founder: InstanceId) -> SnapshotMeta {
 pub struct RaftPersistence {
     wal: Option<Wal>,
     /// Whether WAL writes are waiting for disk space.
-    pub is_waiting_for_space: bool,
+    is_waiting_for_space: bool,
     /// The bytes of the entries that leaders have sent in this turn, which the WAL does not have
     /// yet.
     received_bytes: u64,
@@ -42,6 +42,16 @@ impl RaftPersistence {
     pub fn start(&mut self, wal: Wal, recovered: &BTreeMap<GroupId, HardState>) {
         self.wal = Some(wal);
         self.hard_states = recovered.iter().map(|(g, hs)| (*g, (*hs, *hs))).collect();
+    }
+
+    /// Records that a WAL write has found the disk full. Returns whether the wait is new.
+    pub fn begin_wait_for_space(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_waiting_for_space, true)
+    }
+
+    /// Records that a WAL write has become durable.
+    pub fn end_wait_for_space(&mut self) {
+        self.is_waiting_for_space = false;
     }
 
     pub fn wal(&self) -> Option<&Wal> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::rc::Rc;
 
 use basalt_base::{GroupId, LogIndex, Term};
 use basalt_cluster::RingState;
@@ -9,10 +10,14 @@ use basalt_consensus::raft;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_shard::ShardSnapshotState;
 use basalt_storage::Store;
+use basalt_storage::lsm::SortedFile;
 use basalt_storage::snapshot::{ChunkPosition, SnapshotLoad, SnapshotReader};
 
 use super::snapshot_progress::SnapshotTransfers;
 use crate::message::SnapshotChunk;
+
+/// References to cold files, which keep them on the disk.
+pub type Files = Vec<Rc<SortedFile>>;
 
 /// The snapshot activity of this instance, by Raft group.
 #[derive(Default)]
@@ -20,36 +25,43 @@ pub struct SnapshotState {
     /// The groups for which a snapshot is being written or obsolete files are being removed.
     pub(in crate::replication) creating: BTreeMap<GroupId, ()>,
     /// The earliest time for the next attempt after a failed snapshot.
-    pub not_before: BTreeMap<GroupId, Mono>,
+    pub(in crate::replication) not_before: BTreeMap<GroupId, Mono>,
     /// The replica set's applied index when a snapshot was last due, and the time at which one was
     /// first due at that index.
     pub(in crate::replication) due_since: Option<(LogIndex, Mono)>,
     /// The index that a snapshot of the replica set must reach for a `CHECKPOINT`.
     pub(in crate::replication) checkpoint_index: LogIndex,
     /// The number of consecutive failed snapshot attempts.
-    pub failures: BTreeMap<GroupId, u32>,
-    pub fetching: BTreeMap<GroupId, SnapshotFetch>,
+    pub(in crate::replication) failures: BTreeMap<GroupId, u32>,
+    pub(in crate::replication) fetching: BTreeMap<GroupId, SnapshotFetch>,
     /// The index of the fallback snapshot, after which the WAL is retained in case the newest
     /// snapshot is corrupt.
-    pub fallback: BTreeMap<GroupId, LogIndex>,
+    pub(in crate::replication) fallback: BTreeMap<GroupId, LogIndex>,
     /// The index of the group's current snapshot, if that or a newer one could not be read, so that
     /// a new one must be created.
     pub(in crate::replication) unreadable: BTreeMap<GroupId, LogIndex>,
-    pub staged: BTreeMap<GroupId, (LogIndex, StagedSnapshot)>,
+    pub(in crate::replication) staged: BTreeMap<GroupId, (LogIndex, StagedSnapshot)>,
     /// The replica set's snapshot, between its installation and the loading of its rows.
-    pub installed: Option<UnloadedStore>,
-    pub waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
+    pub(in crate::replication) installed: Option<UnloadedStore>,
+    pub(in crate::replication) waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
     /// The snapshot files that are open for pulling followers.
-    pub readers: BTreeMap<ReaderKey, OpenReader>,
+    pub(in crate::replication) readers: BTreeMap<ReaderKey, OpenReader>,
     /// The snapshot files from which a follower's chunk request is currently being served, each
     /// with that follower's address.
     pub(in crate::replication) active_pulls: BTreeSet<ReaderKey>,
     /// The file positions of closed snapshot readers, so that a follower's next request can resume
     /// there. The number of entries is bounded.
     pub(in crate::replication) saved_positions: BTreeMap<ReaderKey, ChunkPosition>,
-    pub transfers: SnapshotTransfers,
+    pub(in crate::replication) transfers: SnapshotTransfers,
     /// The groups that may have obsolete snapshot files.
-    pub needs_cleanup: BTreeSet<GroupId>,
+    pub(in crate::replication) needs_cleanup: BTreeSet<GroupId>,
+    /// The cold files that each of the replica set's snapshots on this disk refers to.
+    pub(in crate::replication) cold_files: BTreeMap<LogIndex, Files>,
+    /// The index and the cold files of a snapshot whose transfer is incomplete. The next transfer
+    /// skips those that it has in common.
+    pub(in crate::replication) fetched_files: Option<(LogIndex, Files)>,
+    /// The index that the replica set's newest snapshot should exceed because of its cold files.
+    pub(in crate::replication) wanted_after: Option<LogIndex>,
     /// The time of the next check for due snapshot work.
     pub(in crate::replication) next_poll: Mono,
 }
@@ -60,12 +72,39 @@ impl SnapshotState {
         self.next_poll
     }
 
+    #[cfg(feature = "testing")]
+    pub fn buffered_chunks(&self, group: GroupId) -> usize {
+        self.fetching[&group].buffered.len()
+    }
+
     /// Records the snapshot that recovery loaded for `group`.
     pub fn record_loaded(&mut self, group: GroupId, loaded: &LoadedSnapshot) {
         self.fallback.extend(loaded.fallback.map(|older| (group, older)));
         if loaded.newest_is_damaged {
             self.unreadable.insert(group, loaded.index);
+        } else {
+            self.needs_cleanup.insert(group);
         }
+    }
+
+    /// Returns the index of the snapshot of `group` that is being fetched, if any.
+    pub fn fetch_index(&self, group: GroupId) -> Option<LogIndex> {
+        self.fetching.get(&group).map(|fetch| fetch.index)
+    }
+
+    /// Returns whether the last attempt to create a snapshot of `group` has failed.
+    pub fn is_failing(&self, group: GroupId) -> bool {
+        self.failures.contains_key(&group)
+    }
+
+    /// Returns the cold files that the replica set's snapshot at `index` refers to.
+    pub fn cold_files(&self, index: LogIndex) -> &[Rc<SortedFile>] {
+        self.cold_files.get(&index).map_or(&[], Vec::as_slice)
+    }
+
+    /// Drops the references of all snapshots to their cold files.
+    pub fn forget_cold_files(&mut self) {
+        self.cold_files.clear();
     }
 
     /// Returns the number of snapshot operations in progress: creations, fetches and waits for
@@ -132,17 +171,17 @@ impl SnapshotState {
 /// The state of a snapshot that is being fetched from a leader.
 pub struct SnapshotFetch {
     /// The term in which the leader offered the snapshot.
-    pub term: Term,
-    pub index: LogIndex,
-    pub from: PeerAddr,
+    pub(in crate::replication) term: Term,
+    pub(in crate::replication) index: LogIndex,
+    pub(in crate::replication) from: PeerAddr,
     /// When the last pull was sent.
     pub(in crate::replication) last_pull_at: Mono,
     /// Whether any chunk has arrived since the wait for the next one began.
     pub(in crate::replication) is_arriving: bool,
     /// The chunks that have been requested but not yet loaded.
-    pub requested: Range<u32>,
+    pub(in crate::replication) requested: Range<u32>,
     /// The requested chunks that arrived before they were needed.
-    pub buffered: BTreeMap<u32, SnapshotChunk>,
+    pub(in crate::replication) buffered: BTreeMap<u32, SnapshotChunk>,
     /// An offer from the leader of a later term, which supersedes this fetch.
     pub(in crate::replication) next_offer: Option<(raft::SnapshotMeta, raft::Message)>,
 }
@@ -167,8 +206,8 @@ impl SnapshotFetch {
 
 /// The tables of a fetched snapshot, whose rows are still in its file.
 pub struct UnloadedStore {
-    pub store: Store,
-    pub load: SnapshotLoad,
+    pub(in crate::replication) store: Store,
+    pub(in crate::replication) load: SnapshotLoad,
 }
 
 /// A fetched snapshot that is durable and ready to be installed.
@@ -182,10 +221,10 @@ pub type ReaderKey = (GroupId, LogIndex, PeerAddr);
 
 /// An open snapshot file that is being sent to a follower.
 pub struct OpenReader {
-    pub reader: SnapshotReader,
+    pub(in crate::replication) reader: SnapshotReader,
     /// The start of the last batch of chunks sent, for rewinding if one of them is lost.
-    pub position: ChunkPosition,
-    pub last_used: Mono,
+    pub(in crate::replication) position: ChunkPosition,
+    pub(in crate::replication) last_used: Mono,
 }
 
 /// The maximum number of readers kept open for followers.

@@ -49,7 +49,7 @@ impl SnapshotTransfer {
 #[derive(Default)]
 pub struct TransferPoll {
     /// The followers whose transfers must be reported to Raft, each with whether it succeeded.
-    pub reports: Vec<(InstanceId, bool)>,
+    pub(in crate::replication) reports: Vec<(InstanceId, bool)>,
     /// Whether a follower no longer needs a snapshot file that was retained for it.
     pub(in crate::replication) has_released_snapshot: bool,
 }

@@ -13,9 +13,9 @@ const LOG_ENTRIES_MAX: u64 = 1_024;
 
 /// An arbiter's member of the Raft group of another replica set.
 pub struct Witness {
-    pub group: Group,
+    pub(in crate::replication) group: Group,
     /// The index and term of the last applied entry.
-    pub applied: (LogIndex, Term),
+    pub(in crate::replication) applied: (LogIndex, Term),
 }
 
 impl Witness {

@@ -488,7 +488,7 @@ async fn validate(
 impl State {
     /// Starts a background `task` whose first requests release locks of a local session.
     pub fn spawn_release(&self, task: impl Future<Output = ()> + 'static) {
-        let unsent = self.rpc.unsent_releases.clone();
+        let unsent = self.txn.unsent_releases.clone();
         self.env.spawner.spawn(async move {
             drop(unsent);
             task.await;
@@ -498,7 +498,7 @@ impl State {
     /// Returns whether a task of [`State::spawn_release`] has yet to send its requests. They would
     /// be overtaken by a `NOWAIT` or `SKIP LOCKED` request, which would then find the locks held.
     pub fn has_unsent_releases(&self) -> bool {
-        Rc::strong_count(&self.rpc.unsent_releases) > 1
+        Rc::strong_count(&self.txn.unsent_releases) > 1
     }
 
     /// Returns the request for final votes if `transaction` can commit in [one round](one_round).

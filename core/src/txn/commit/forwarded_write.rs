@@ -70,7 +70,7 @@ pub async fn call_as(
         outcome = RpcOutcome::Response(response);
     }
     if let RpcOutcome::Response(ResponseKind::LogPosition { term, committed }) = outcome {
-        instance.borrow_mut().rpc.log_positions.insert(group, (term, committed));
+        instance.borrow_mut().txn.log_positions.insert(group, (term, committed));
     }
     Some(outcome)
 }
@@ -166,7 +166,7 @@ pub fn reject_outdated_write(replicas: &Replicas, id: WriteId) -> Option<Respons
 pub fn write_id(state: &State, group: GroupId, attempt: TransactionId) -> WriteId {
     let member = state.replicas.group(group).filter(|member| member.leader().is_some());
     let local = member.map(|member| (member.term(), member.committed()));
-    let reported = state.rpc.log_positions.get(&group).copied();
+    let reported = state.txn.log_positions.get(&group).copied();
     let (term, after) = local.max(reported).unwrap_or_default();
     WriteId { attempt, term, after }
 }

@@ -602,7 +602,7 @@ impl<'a> LargeCommit<'a> {
                 if !state.cold.is_write_delayed(&state.replicas, tables) {
                     return Ok(());
                 }
-                if state.cold.has_flush_failed && state.env.now.mono >= deadline {
+                if state.cold.has_flush_failed() && state.env.now.mono >= deadline {
                     return Err(LargeCommitError::Failed(WriteDelay::ColdBuffersFull.error()));
                 }
             }

@@ -11,20 +11,19 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use crate::errors::starting;
-use crate::query::state::QueryState;
-use crate::query::state::shared_resources::WaitReason;
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::txn::state::{TxnState, WaitReason};
 
 /// Returns a [`CommitBarrier`] that opens when the log is committed up to `index`. Consecutive
 /// calls with the same arguments share one.
 pub fn commit_barrier_at(
     replicas: &mut Replicas,
-    query: &mut QueryState,
+    txn: &mut TxnState,
     index: LogIndex,
     reason: WaitReason,
 ) -> CommitBarrier {
-    if let Some((at, cached_reason, gate)) = &query.resources.last_barrier
+    if let Some((at, cached_reason, gate)) = &txn.last_barrier
         && (*at, *cached_reason) == (index, reason)
         && gate.state() == basalt_session::BarrierState::Pending
     {
@@ -34,7 +33,7 @@ pub fn commit_barrier_at(
     if let Some(shard) = &mut replicas.shard {
         shard.add_commit_waiter(index, Box::new(BarrierWaiter(gate.clone(), reason)));
     }
-    query.resources.last_barrier = Some((index, reason, gate.clone()));
+    txn.last_barrier = Some((index, reason, gate.clone()));
     gate
 }
 

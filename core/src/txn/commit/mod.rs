@@ -44,12 +44,12 @@ use super::locks::write_admission::{self, WriteDelay};
 use super::reads::follower_client;
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::query::state::shared_resources::WaitReason;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::{InstanceHandle, State};
 use crate::transport::held_responses::{EntryRole, HeldResponse};
 use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::state::WaitReason;
 use crate::wait::{self, unless_interrupted};
 
 /// The timeout for a session's instance to confirm that a transaction is still open.
@@ -532,7 +532,7 @@ impl State {
     fn commit_outcome(&mut self, result: SqlResult<()>, wait: Option<LogIndex>) -> Outcome {
         self.env.collector.record_statement(self.env.now.mono, self.env.now.mono, wait, true);
         let barrier = wait.map(|index| {
-            commit_barrier_at(&mut self.replicas, &mut self.query, index, WaitReason::Commit)
+            commit_barrier_at(&mut self.replicas, &mut self.txn, index, WaitReason::Commit)
         });
         Outcome { result: result.and_then(|()| committed()), barrier }
     }

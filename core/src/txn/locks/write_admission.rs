@@ -253,7 +253,7 @@ pub async fn pause(instance: &InstanceHandle) {
     if is_frozen {
         super::freeze::wait_for_thaw(instance).await;
     } else if instance.borrow().admission().is_throttled()
-        || instance.borrow().cold.throttle.is_delaying
+        || instance.borrow().cold.is_delaying_writes()
     {
         wait::pause_for(instance, POLL_INTERVAL).await;
     } else {

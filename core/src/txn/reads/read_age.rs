@@ -69,7 +69,7 @@ impl State {
 
     /// Returns the positions that the leaders are known to have reached by now.
     pub fn horizon(&self) -> Horizon {
-        self.rpc
+        self.txn
             .horizon
             .with_own(leader_position(&self.replicas).map(|own| (self.replicas.own_group(), own)))
     }
@@ -77,7 +77,7 @@ impl State {
     /// Remembers the position in a `report` of the leader of `group`, for later transactions.
     pub fn observe_report(&mut self, group: GroupId, report: Option<ReadReport>) {
         if let Some(report) = report.filter(|_| !self.serves_group(group)) {
-            self.rpc.horizon.record(group, report.position);
+            self.txn.horizon.record(group, report.position);
         }
     }
 }

@@ -108,7 +108,10 @@ pub async fn apply_held(
     waiter: WaitingSession,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let held = instance.borrow_mut().take_held_writes(progress);
+    let held = {
+        let state = &mut *instance.borrow_mut();
+        state.query.take_held_writes(&state.transactions, progress)
+    };
     let HeldWrites { writes, orders, locks, memory: _reservation, .. } =
         held.ok_or_else(transaction_lost)?;
     // Only READ COMMITTED on a global snapshot locks removed keys. Other transactions detect
@@ -179,19 +182,6 @@ pub fn is_row_available(
 }
 
 impl State {
-    /// Takes the writes of the attempt in `progress`, unless a later attempt has begun.
-    fn take_held_writes(&mut self, progress: TransactionProgress) -> Option<HeldWrites> {
-        let held = &mut self.query.held_writes;
-        // A late request of an earlier attempt must not take them.
-        held.get(&progress.id).filter(|held| held.progress.attempt == progress.attempt)?;
-        held.remove(&progress.id).filter(|_| self.transactions.is_latest_attempt(progress))
-    }
-
-    /// Discards the held writes of attempts that have ended.
-    pub fn expire_held_writes(&mut self) {
-        self.query.held_writes.retain(|_, held| self.transactions.is_latest_attempt(held.progress));
-    }
-
     /// Takes `locks`, which are those of `batch`, and buffers its writes. Returns the conflict
     /// instead if that must wait.
     fn try_apply(

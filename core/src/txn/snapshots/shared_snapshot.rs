@@ -17,10 +17,10 @@ use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
-use crate::query::state::waiting_readers::{Readers, WaitingReaders};
 use crate::state::InstanceHandle;
 use crate::txn::commit::{self, outcomes};
 use crate::txn::locks::freeze;
+use crate::txn::state::{Readers, WaitingReaders};
 use crate::wait::unless_interrupted;
 
 /// The shortest time between two snapshots by stamp, which bounds their messages.
@@ -60,7 +60,7 @@ pub async fn join(
     let taken = {
         let state = &mut *instance.borrow_mut();
         let (taken, resolver) = state.env.spawner.completion();
-        let readers = readers_of(&mut state.query.snapshot_readers, kind);
+        let readers = readers_of(&mut state.txn.snapshot_readers, kind);
         if readers.is_empty() {
             state.env.spawner.spawn(hold(instance.clone(), kind));
         } else {
@@ -78,14 +78,14 @@ pub async fn join(
 /// Takes a snapshot for the readers that wait for one of `kind`, and holds it until they have
 /// ended.
 async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
-    let take_readers = || take(readers_of(&mut instance.borrow_mut().query.snapshot_readers, kind));
+    let take_readers = || take(readers_of(&mut instance.borrow_mut().txn.snapshot_readers, kind));
     let mut readers = None;
     if kind == SnapshotKind::ByStamp {
-        let not_before = instance.borrow().query.snapshot_readers.next_by_stamp;
+        let not_before = instance.borrow().txn.snapshot_readers.next_by_stamp;
         freeze::sleep_until(&instance, not_before).await;
         readers = Some(take_readers());
         let state = &mut *instance.borrow_mut();
-        state.query.snapshot_readers.next_by_stamp = state.env.now.mono + BY_STAMP_INTERVAL;
+        state.txn.snapshot_readers.next_by_stamp = state.env.now.mono + BY_STAMP_INTERVAL;
     }
     let holder = instance.borrow_mut().begin_transaction();
     let optional = instance.borrow().replicas.bucket_map.groups().clone();
