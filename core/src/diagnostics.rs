@@ -121,7 +121,7 @@ fn view_rows(
         settings: &[],
         session: &Default::default(),
         activity,
-        statistics: &state.analyze.tables,
+        statistics: state.analyze.tables(),
         now: state.env.now.wall.since_2000(),
         keys: None,
     });

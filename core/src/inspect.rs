@@ -249,7 +249,7 @@ impl State {
                 .statistics(&self.env, &self.replicas, &self.disk_space)
                 .unwrap_or_default(),
             statements: sessions.statements,
-            slow_statements: self.monitor.statements.slow_statements,
+            slow_statements: self.monitor.statements.slow_statements(),
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
             failing_expiries: self.expiry.failing_count() as u64,
@@ -263,7 +263,7 @@ impl State {
             clock_offset_us: self.env.clock.offset_us(),
             ..stats.metrics.clone()
         };
-        for spread in self.current_governor().iter().flat_map(|of| of.home_spreads.values()) {
+        for spread in self.current_governor().iter().flat_map(|of| of.home_spreads()) {
             match spread {
                 HomeSpread::Imminent { .. } => metrics.spreading_homes += 1,
                 HomeSpread::Spread { .. } => metrics.spread_homes += 1,

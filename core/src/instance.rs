@@ -89,7 +89,7 @@ impl Instance {
 
     /// Makes the instance record logins, schema changes and privilege changes in `log`, if given.
     pub fn with_audit_log(self, log: Option<Rc<dyn AuditLog>>) -> Instance {
-        self.state.borrow_mut().security.audit = log;
+        self.state.borrow_mut().security.set_audit_log(log);
         self
     }
 
@@ -189,7 +189,7 @@ impl Instance {
                 let body = state.inspect(subject);
                 effects.push(Effect::Inspected { request, body });
             }
-            Event::TurnEnded(at) => state.monitor.statements.turn_ended = at,
+            Event::TurnEnded(at) => state.monitor.statements.record_turn_end(at),
             Event::Memory(held) => state.record_memory_sample(held),
             Event::Shutdown => {
                 state.env.spawner.spawn(shutdown::shut_down(self.state.clone()));

@@ -88,8 +88,7 @@ pub async fn handle_request(
             let state = &mut *shared.borrow_mut();
             // Ignore grants from earlier leaders that are still in flight, because the new leader
             // does not know of them and may grant the same locks to other sessions.
-            let known = &mut state.advisory.claims.registration;
-            *known = (*known).max(Registration { term, number: 0 });
+            state.advisory.claims.advance_registration(Registration { term, number: 0 });
             ResponseKind::Claims(state.advisory.own_claims(&mut state.env))
         }
         AdvisoryRequest::Acquire { of: incarnation, claim, waits } => {

@@ -24,11 +24,11 @@ const SMALL_BYTES: u64 = 16 << 10;
 /// The state of a table on the local replica when it was sampled.
 #[derive(Clone, Copy, Debug)]
 pub struct SampleOrigin {
-    pub time: Mono,
-    pub definition: CatalogVersion,
-    pub bytes: u64,
-    pub writes: u64,
-    pub keys: u64,
+    pub(super) time: Mono,
+    pub(super) definition: CatalogVersion,
+    pub(super) bytes: u64,
+    pub(super) writes: u64,
+    pub(super) keys: u64,
 }
 
 impl SampleOrigin {
@@ -50,14 +50,14 @@ pub type StoredRelation = (TableId, Option<IndexId>);
 #[derive(Debug, Default)]
 pub struct AnalyzeState {
     /// Shared with the statements that are computing a system view.
-    pub tables: Rc<StatisticsByTable>,
+    pub(super) tables: Rc<StatisticsByTable>,
     /// The origin of each entry of `tables`, and its number among all samples so far.
     origins: BTreeMap<TableId, (SampleOrigin, u64)>,
     sample_count: u64,
     /// The sizes that came with the statistics of the tables that other instances store.
     pub(super) sizes: BTreeMap<StoredRelation, u64>,
     /// The tables whose estimates have decided between plans.
-    pub wanted: BTreeSet<TableId>,
+    pub(super) wanted: BTreeSet<TableId>,
     /// The tables whose statistics this instance has asked another for, and when.
     pub(super) asked: BTreeMap<TableId, Mono>,
     /// The tables whose statistics other instances have asked for, and whether they need new ones.
@@ -66,10 +66,27 @@ pub struct AnalyzeState {
     pub(super) loaded_writes: BTreeMap<TableId, u64>,
     pub(super) next_check: Mono,
     /// Whether the task that refreshes statistics is running.
-    pub is_refreshing: bool,
+    pub(super) is_refreshing: bool,
 }
 
 impl AnalyzeState {
+    /// Returns the latest statistics of each sampled table.
+    #[inline]
+    pub fn tables(&self) -> &Rc<StatisticsByTable> {
+        &self.tables
+    }
+
+    /// Records that a plan depends on the estimates for `tables`, so that they are sampled earlier.
+    pub fn request_statistics(&mut self, tables: impl Iterator<Item = TableId>) {
+        self.wanted.extend(tables);
+    }
+
+    /// Keeps the task that refreshes statistics from starting again.
+    #[cfg(feature = "testing")]
+    pub fn stop_refreshing(&mut self) {
+        self.is_refreshing = true;
+    }
+
     pub fn insert(
         &mut self,
         table: TableId,

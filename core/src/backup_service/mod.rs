@@ -23,6 +23,7 @@ pub mod producer;
 pub mod share;
 pub mod shared_statement;
 pub mod source_link;
+pub mod state;
 pub mod stream;
 
 use std::cell::RefCell;

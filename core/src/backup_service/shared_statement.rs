@@ -175,7 +175,7 @@ pub async fn buffer_batch(
             return Err(transaction_lost());
         }
         let (buffered, resolver) = state.env.spawner.completion::<()>();
-        let statements = &mut state.logical.shared_statements;
+        let statements = &mut state.live_copy.shared_statements;
         statements.retain(|id, _| state.transactions.contains(*id));
         let statement = statements.entry(progress.id).or_default();
         statement.batches += 1;
@@ -205,7 +205,7 @@ pub async fn buffer_batch(
 /// here.
 pub fn end_batches(instance: &InstanceHandle, progress: TransactionProgress) -> SqlResult<()> {
     let state = &mut *instance.borrow_mut();
-    let statement = state.logical.shared_statements.remove(&progress.id);
+    let statement = state.live_copy.shared_statements.remove(&progress.id);
     if statement.is_none() || !state.transactions.is_latest_attempt(progress) {
         return Err(transaction_lost());
     }

@@ -20,8 +20,8 @@ use basalt_subscriber::upstream::Upstream;
 use basalt_subscriber::{SubscriberEngine, cluster_source};
 use uuid::Uuid;
 
+use super::state::SourceConnection;
 use crate::feed::slots::with_ring;
-use crate::publisher::state::SourceConnection;
 use crate::state::InstanceHandle;
 use crate::wait::{self, with_timeout};
 
@@ -98,7 +98,7 @@ impl SourceLink<'_> {
 
     fn take_idle(&self) -> Option<(Rc<SourceConnection>, Upstream)> {
         let state = self.instance.borrow();
-        let open = state.logical.source_connections.iter().filter_map(Weak::upgrade);
+        let open = state.live_copy.source_connections.iter().filter_map(Weak::upgrade);
         let mut own = open.filter(|connection| {
             connection.subscription == (self.subscription.oid, self.subscription.revision)
                 && connection.address == self.address
@@ -141,8 +141,8 @@ impl SourceLink<'_> {
             upstream: RefCell::new(Some(upstream)),
         });
         let (state, instance) = (&mut *self.instance.borrow_mut(), self.instance.clone());
-        state.logical.source_connections.retain(|other| other.strong_count() > 0);
-        state.logical.source_connections.push(Rc::downgrade(&connection));
+        state.live_copy.source_connections.retain(|other| other.strong_count() > 0);
+        state.live_copy.source_connections.push(Rc::downgrade(&connection));
         let expires_at = state.env.now.mono + CONNECTION_LIFETIME;
         state.env.spawner.spawn(async move {
             // A request that fails does not put its connection back.

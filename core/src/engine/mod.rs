@@ -475,7 +475,7 @@ impl StatementEngine for InstanceEngine {
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Option<Task<'_, ()>> {
         let state = &mut *self.instance.borrow_mut();
         if end == LockReleaseScope::Session {
-            state.logical.temporary_slots.remove(&pid);
+            state.logical.release_temporary_slots(pid);
         }
         if state.advisory.claims.is_empty() {
             return None;
@@ -587,7 +587,7 @@ impl Engine for InstanceEngine {
     fn log_threshold(&self) -> Option<basalt_session::settings::ClusterLogThreshold> {
         let state = &mut *self.instance.borrow_mut();
         state.monitor.advance_statistics(&state.env, &mut state.replicas);
-        Some(state.monitor.statements.log_threshold.clone())
+        Some(state.monitor.statements.log_threshold())
     }
 
     async fn check_copied_keys(
@@ -628,8 +628,7 @@ impl Engine for InstanceEngine {
         if state.advisory.claims.has_session_locks(pid) {
             return Some("advisory locks");
         }
-        let slots = state.logical.temporary_slots.get(&pid);
-        slots.is_some_and(|slots| !slots.is_empty()).then_some("temporary replication slots")
+        state.logical.has_temporary_slots(pid).then_some("temporary replication slots")
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {

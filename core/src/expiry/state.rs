@@ -30,9 +30,9 @@ pub struct ExpiryState {
 
 /// The expiry of the local rows of one table.
 pub struct TableExpiry {
-    pub progress: ExpiryProgress,
+    pub(super) progress: ExpiryProgress,
     /// The time at which the next step is due.
-    pub due: Mono,
+    pub(super) due: Mono,
     /// The unfinished pass, if there is one.
     pub(super) pass: Option<Pass>,
     /// Whether it is known that no dump with this table is being restored.
@@ -42,16 +42,16 @@ pub struct TableExpiry {
 /// One scan for expired rows.
 pub struct Pass {
     /// The version of the table to which `position` belongs.
-    pub version: CatalogVersion,
-    pub position: ScanPosition,
+    pub(super) version: CatalogVersion,
+    pub(super) position: ScanPosition,
     /// The start in microseconds since 2000-01-01 UTC. The pass deletes the rows that had expired
     /// by then.
-    pub started: i64,
+    pub(super) started: i64,
     /// The keys that were examined without finding an expired row.
     pub(super) unexpired: u64,
     /// The expired rows that remain.
     pub(super) skipped: u64,
-    pub has_failed: bool,
+    pub(super) has_failed: bool,
 }
 
 impl ExpiryState {

@@ -30,16 +30,16 @@ pub struct GovernorState {
     /// The lasting rows of each replica set, and the time of that report.
     rows: BTreeMap<GroupId, (Mono, RowBytes)>,
     /// The databases whose homes have spread or are about to, as they were last logged.
-    pub home_spreads: BTreeMap<DatabaseId, HomeSpread>,
+    pub(super) home_spreads: BTreeMap<DatabaseId, HomeSpread>,
     /// The latest load from each instance that leads a replica set. A change causes no planning.
     loads: BTreeMap<InstanceId, ReplicasetLoad>,
     /// The last move from each replica set that was logged.
     pub(super) logged_moves: BTreeMap<GroupId, Step>,
     pub clocks: ClockSamples,
-    pub in_flight: Vec<Step>,
+    pub(super) in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
     /// ended or this instance became the ring leader.
-    pub dirty: bool,
+    pub(super) dirty: bool,
     pub(super) planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
     pub(super) balanced_at: Mono,
@@ -307,6 +307,21 @@ impl GovernorState {
             ..facts.clone()
         };
         self.groups.iter().map(|(id, (_, known))| (*id, facts(id, known))).collect()
+    }
+
+    /// Returns the spread of each database whose home has spread or is about to.
+    pub fn home_spreads(&self) -> impl Iterator<Item = &HomeSpread> {
+        self.home_spreads.values()
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn clear_dirty(&mut self) {
+        self.dirty = false;
     }
 }
 

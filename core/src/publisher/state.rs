@@ -4,11 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use basalt_base::TransactionId;
 use basalt_cluster::replication_activity::{ReplicationActivity, SenderActivity};
-use basalt_runtime::Completion;
 use basalt_subscriber::Subscriptions;
-use basalt_subscriber::upstream::Upstream;
 
 use crate::feed::state::Lease;
 
@@ -17,32 +14,9 @@ use crate::feed::state::Lease;
 pub struct LogicalState {
     pub subscriptions: Rc<RefCell<Subscriptions>>,
     /// The leases that keep temporary slots alive, by process ID and slot name.
-    pub temporary_slots: BTreeMap<i32, BTreeMap<String, Lease>>,
-    /// The connections on which this instance fetches rows for a live copy.
-    pub source_connections: Vec<Weak<SourceConnection>>,
-    /// The statements of a live copy that have written to this leader. Some may have failed.
-    pub shared_statements: BTreeMap<TransactionId, SharedStatement>,
+    pub(super) temporary_slots: BTreeMap<i32, BTreeMap<String, Lease>>,
     /// The statistics of the streams, each of which owns its entry.
     senders: Vec<Weak<Cell<SenderActivity>>>,
-}
-
-/// A connection to the source of a live copy that stays open between requests.
-pub struct SourceConnection {
-    /// The OID and the revision of the subscription.
-    pub subscription: (u32, u64),
-    /// The address of the instance whose requests it carries.
-    pub address: String,
-    /// The connection, or `None` while a request uses it and after one has failed.
-    pub upstream: RefCell<Option<Upstream>>,
-}
-
-/// The queue of a statement whose batches of writes come from several instances.
-#[derive(Default)]
-pub struct SharedStatement {
-    /// The number of batches that have arrived.
-    pub batches: u64,
-    /// The completion that ends when the last of them has been buffered or has failed.
-    pub last_batch: Option<Completion<()>>,
 }
 
 impl LogicalState {
@@ -57,5 +31,15 @@ impl LogicalState {
     pub fn add_sender(&mut self, activity: &Rc<Cell<SenderActivity>>) {
         self.senders.retain(|sender| sender.strong_count() > 0);
         self.senders.push(Rc::downgrade(activity));
+    }
+
+    /// Returns whether the session `pid` has a temporary replication slot.
+    pub fn has_temporary_slots(&self, pid: i32) -> bool {
+        self.temporary_slots.get(&pid).is_some_and(|slots| !slots.is_empty())
+    }
+
+    /// Ends the leases that keep the temporary slots of the session `pid` alive.
+    pub fn release_temporary_slots(&mut self, pid: i32) {
+        self.temporary_slots.remove(&pid);
     }
 }

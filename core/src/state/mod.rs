@@ -13,6 +13,10 @@
 //!
 //! Each struct is in the module `state` of its subsystem, whose requests and responses are in its
 //! module `message`. These modules belong to the low layers of the same names.
+//!
+//! The fields of these structs are private to their subsystem, and other subsystems call methods.
+//! A field is public only if it is a component that guards its own data, such as `rpc.requests`, or
+//! belongs to a plain value that is passed between subsystems, such as a `LoadedSnapshot`.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -32,6 +36,7 @@ use bytes::Bytes;
 
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
+use crate::backup_service::state::LiveCopyState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::ddl::state::{DecisionState, SchemaSyncState};
@@ -139,6 +144,7 @@ pub struct State {
     pub outbound: OutboundRequests,
     pub plugins: Rc<PluginState>,
     pub logical: LogicalState,
+    pub live_copy: LiveCopyState,
     pub transactions: Transactions,
     pub routines: Rc<Routines>,
     pub clients: Clients,
@@ -192,6 +198,7 @@ impl State {
             verify: VerifyState::default(),
             outbound: OutboundRequests::default(),
             logical: LogicalState::default(),
+            live_copy: LiveCopyState::default(),
             transactions,
             routines: Rc::default(),
             clients: Clients::default(),

@@ -68,6 +68,6 @@ impl Instance {
     /// Takes the transactions whose commit this instance has reported since the last call, each
     /// with whether it succeeded.
     pub fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
-        std::mem::take(&mut self.state.borrow_mut().monitor.commit_replies)
+        self.state.borrow_mut().monitor.take_commit_replies()
     }
 }

@@ -267,7 +267,7 @@ fn readers_see_no_share_of_a_transaction_until_all_have_arrived() {
     pair.stalled = Some(1);
     pair.change_source("update account set balance = 101; update g set v = 1");
     (0..1_000).for_each(|_| pair.step());
-    let batches = |at| pair.copy.state(at, |state| state.logical.shared_statements.len());
+    let batches = |at| pair.copy.state(at, |state| state.live_copy.shared_statement_count());
     assert!(batches(0) + batches(1) > 0, "the other shares should have been written");
     assert!(pair.ask_copy(BALANCES).contains("sum=100000,0."));
     pair.stalled = None;

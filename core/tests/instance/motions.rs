@@ -48,7 +48,7 @@ fn traffic(world: &mut World, sql: &str, expected: &str) -> (usize, usize) {
 fn without_sampling() -> World {
     let world = replica_sets(3);
     for node in &world.nodes {
-        node.instance.as_ref().unwrap().state().borrow_mut().analyze.is_refreshing = true;
+        node.instance.as_ref().unwrap().state().borrow_mut().analyze.stop_refreshing();
     }
     world
 }

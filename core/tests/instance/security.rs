@@ -54,7 +54,7 @@ impl Guarded {
         guarded.admin(&format!("create user ann password '{PASSWORD}'"));
         guarded.admin("alter system set auth_login_attempt_max = 3");
         let instance = guarded.world.nodes[0].instance.as_ref().unwrap();
-        instance.state().borrow_mut().security.audit = Some(guarded.records.clone());
+        instance.state().borrow_mut().security.set_audit_log(Some(guarded.records.clone()));
         guarded
     }
 

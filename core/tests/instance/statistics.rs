@@ -77,7 +77,8 @@ fn other_roles_see_no_text_and_change_no_tracking() {
 #[test]
 fn slow_statements_follow_the_cluster_and_the_session_setting() {
     let (mut world, at) = three_clients(true);
-    let slow = |world: &World| world.state(at[0], |state| state.monitor.statements.slow_statements);
+    let slow =
+        |world: &World| world.state(at[0], |state| state.monitor.statements.slow_statements());
     for (script, count) in [
         ("a: select pg_sleep(0.2) => SELECT 1", 0),
         ("c: alter system set log_min_duration_statement = '1 day' => 22023", 0),

@@ -28,7 +28,7 @@ pub enum LockScope {
 pub struct AdvisoryClaims {
     /// The random number that distinguishes this run of the instance from earlier ones
     /// ([`Incarnation::number`]), or 0 until it is first needed.
-    pub incarnation: u64,
+    pub(in crate::advisory) incarnation: u64,
     /// The last sequence number assigned to a lock claim or report, by which the ring leader orders
     /// this instance's messages.
     last_number: u64,
@@ -38,10 +38,10 @@ pub struct AdvisoryClaims {
     /// The number of distinct locks held, summed over all sessions.
     count: usize,
     /// The latest known epoch under which the ring leader tracks this instance's advisory locks.
-    pub registration: Registration,
+    pub(in crate::advisory) registration: Registration,
     /// When the last request that a ring leader acknowledged was sent. The lease is measured from
     /// this time.
-    pub lease_start: Mono,
+    pub(in crate::advisory) lease_start: Mono,
     /// Whether the renewal task is running.
     pub(in crate::advisory) is_renewing: bool,
 }
@@ -77,6 +77,16 @@ impl AdvisoryClaims {
     #[cfg(feature = "testing")]
     pub fn lock_count(&self) -> usize {
         self.count
+    }
+
+    #[cfg(feature = "testing")]
+    pub fn lease_start(&self) -> Mono {
+        self.lease_start
+    }
+
+    /// Adopts `registration` unless a later one is known.
+    pub fn advance_registration(&mut self, registration: Registration) {
+        self.registration = self.registration.max(registration);
     }
 
     /// Returns whether session `pid` holds a lock that outlasts its transaction.

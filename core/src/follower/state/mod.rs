@@ -26,8 +26,8 @@ pub struct FollowerState {
 #[derive(Clone, Copy, Debug)]
 pub struct IndexRequest {
     /// The position among this instance's requests, counting from 1.
-    pub number: u64,
-    pub sent_at: Mono,
+    pub(super) number: u64,
+    pub(super) sent_at: Mono,
 }
 
 /// The requests whose read indexes are recent enough for a read.
@@ -60,7 +60,7 @@ pub struct ReadIndexes {
     /// The latest request whose read index the local state has reached.
     reached: Option<IndexRequest>,
     /// The tasks to wake when a request ends or a read index is reached.
-    pub waiters: Vec<Resolver<()>>,
+    waiters: Vec<Resolver<()>>,
 }
 
 impl ReadIndexes {
@@ -107,6 +107,11 @@ impl ReadIndexes {
             self.pending.drain(..=last);
             self.wake_waiters();
         }
+    }
+
+    /// Resolves `waiter` when the next request ends or the next read index is reached.
+    pub fn add_waiter(&mut self, waiter: Resolver<()>) {
+        self.waiters.push(waiter);
     }
 
     fn wake_waiters(&mut self) {

@@ -16,7 +16,7 @@ pub struct MonitorState {
     /// The Unix time in seconds at which the process's TLS certificate expires, if it has one.
     pub(super) certificate_expiry: Option<u64>,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
-    pub commit_replies: Vec<(TransactionId, bool)>,
+    pub(super) commit_replies: Vec<(TransactionId, bool)>,
 }
 
 /// The number of replies that are kept until the simulator takes them.
@@ -31,5 +31,11 @@ impl MonitorState {
         if basalt_runtime::probe::PRESENT && !is_unknown && replies.len() < REPLIES_MAX {
             replies.push((transaction, error.is_none()));
         }
+    }
+
+    /// Takes the transactions that were recorded since the last call, each with whether its commit
+    /// succeeded.
+    pub fn take_commit_replies(&mut self) -> Vec<(TransactionId, bool)> {
+        std::mem::take(&mut self.commit_replies)
     }
 }

@@ -83,12 +83,12 @@ pub struct StatementTracker {
     released: Vec<Execution>,
     /// The end of the last turn that released replies, or its start if the host does not report the
     /// end.
-    pub turn_ended: Mono,
-    pub log_threshold: ClusterLogThreshold,
+    turn_ended: Mono,
+    log_threshold: ClusterLogThreshold,
     /// The index of the ring's log from which `log_threshold` was read.
     log_threshold_index: Option<LogIndex>,
     /// The number of statements that were logged as slow.
-    pub slow_statements: u64,
+    slow_statements: u64,
 }
 
 impl StatementTracker {
@@ -222,6 +222,21 @@ impl StatementTracker {
             reset_at,
             ..Statistics::default()
         }
+    }
+
+    /// Records the host's measurement of the time `at` which the last turn ended.
+    pub fn record_turn_end(&mut self, at: Mono) {
+        self.turn_ended = at;
+    }
+
+    /// Returns a shared handle to the cluster's threshold for logging slow statements.
+    pub fn log_threshold(&self) -> ClusterLogThreshold {
+        self.log_threshold.clone()
+    }
+
+    /// Returns the number of statements that were logged as slow.
+    pub fn slow_statements(&self) -> u64 {
+        self.slow_statements
     }
 }
 

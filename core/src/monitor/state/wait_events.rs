@@ -9,7 +9,7 @@ use basalt_runtime::Mono;
 /// The current wait event of each statement that is blocked on this instance, by its session's
 /// process ID.
 #[derive(Debug, Default)]
-pub struct WaitEvents(pub BTreeMap<i32, SessionWait>);
+pub struct WaitEvents(pub(in crate::monitor) BTreeMap<i32, SessionWait>);
 
 impl WaitEvents {
     /// Returns the number of statements that are waiting for a lock.
@@ -20,10 +20,10 @@ impl WaitEvents {
 
 #[derive(Debug)]
 pub struct SessionWait {
-    pub event: WaitEvent,
+    pub(in crate::monitor) event: WaitEvent,
     /// When the wait began, in microseconds since 2000-01-01 UTC.
-    pub since: i64,
-    pub began: Mono,
+    pub(in crate::monitor) since: i64,
+    pub(in crate::monitor) began: Mono,
     /// The waiting transaction, if the wait is for a row lock.
-    pub transaction: Option<TransactionId>,
+    pub(in crate::monitor) transaction: Option<TransactionId>,
 }

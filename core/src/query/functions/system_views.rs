@@ -21,7 +21,7 @@ pub fn compute(
 ) -> SqlResult<Vec<Vec<Datum>>> {
     let context = statement.context;
     let ring = instance.borrow().replicas.shared_ring_for(context)?;
-    let statistics = instance.borrow().analyze.tables.clone();
+    let statistics = instance.borrow().analyze.tables().clone();
     let (settings, snapshot) = (statement.setting_rows(), statement.side_effects.activity());
     let activity = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
     StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX)

@@ -297,7 +297,7 @@ impl<'a> StatementAttempt<'a> {
             .view_context(
                 known,
                 &context.objects,
-                &state.analyze.tables,
+                state.analyze.tables(),
                 &context.search_path,
                 context.values.backend_pid,
             );

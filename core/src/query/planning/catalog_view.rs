@@ -237,7 +237,7 @@ impl Catalog for CatalogView<'_> {
             }
         };
         let (store, analyze) = (&state.replicas.shard.as_ref()?.store, &state.analyze);
-        let statistics = analyze.tables.get(&id).cloned();
+        let statistics = analyze.tables().get(&id).cloned();
         let table = self.ring.catalog.by_id(id)?;
         let Some(scale) = state.replicas.scale_of(table) else {
             return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });

@@ -101,7 +101,7 @@ pub fn planning_error(replicas: &Replicas, error: SqlError) -> SqlError {
 /// Requests the statistics of the tables in the new `plan`.
 fn request_statistics(analyze: &mut AnalyzeState, plan: &Prepared) {
     let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
-    analyze.wanted.extend(tables.map(|(table, _)| *table));
+    analyze.request_statistics(tables.map(|(table, _)| *table));
 }
 
 /// Fails if a restore is in progress, unless `plan` may run meanwhile.

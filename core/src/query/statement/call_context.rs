@@ -123,7 +123,7 @@ impl<'a> CallContext<'a> {
             let table_bytes = |table| estimate_size(&state.replicas, &state.analyze, table, None);
             let index_bytes =
                 |table, index| estimate_size(&state.replicas, &state.analyze, table, Some(index));
-            let sampled_at = |table: TableId| state.analyze.tables.get(&table)?.sampled_at;
+            let sampled_at = |table: TableId| state.analyze.tables().get(&table)?.sampled_at;
             let wal = state.replication.persistence.wal();
             let wal_segments = || wal.map_or_else(Vec::new, |wal| wal.segment_sizes());
             let ring = state.replicas.ring_for(context)?;

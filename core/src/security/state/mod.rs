@@ -17,7 +17,7 @@ use self::lockout::{FailedLogins, Source};
 #[derive(Default)]
 pub struct SecurityState {
     /// The host's audit log, or `None` if auditing is off.
-    pub audit: Option<Rc<dyn AuditLog>>,
+    pub(super) audit: Option<Rc<dyn AuditLog>>,
     /// The host-based rules, or `None` if the instance has no rule file.
     pub(super) rules: Option<Rules>,
     /// The end of the current second of refused logins, and the number that were recorded in it.
@@ -29,10 +29,17 @@ pub struct SecurityState {
     pub(super) next_hash_at: Mono,
 }
 
+impl SecurityState {
+    /// Sets the host's audit log. `None` turns auditing off.
+    pub fn set_audit_log(&mut self, log: Option<Rc<dyn AuditLog>>) {
+        self.audit = log;
+    }
+}
+
 /// The fingerprint of a role's correct password, and the time at which it is forgotten.
 pub struct VerifiedPassword {
-    pub password: Fingerprint,
-    pub until: Mono,
+    pub(super) password: Fingerprint,
+    pub(super) until: Mono,
     /// The addresses whose successful login with this password has been recorded.
-    pub sources: BTreeSet<Source>,
+    pub(super) sources: BTreeSet<Source>,
 }

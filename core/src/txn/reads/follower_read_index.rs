@@ -179,7 +179,7 @@ pub async fn catch_up(
                 }
                 state.followers.request_read_index(&mut state.env, instance, freshness);
                 let (changed, waiter) = state.env.spawner.completion();
-                state.followers.read_indexes.waiters.push(waiter);
+                state.followers.read_indexes.add_waiter(waiter);
                 changed
             };
             changed.await;

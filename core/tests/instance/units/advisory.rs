@@ -13,14 +13,14 @@ mod held_locks {
         let of = |term, number| Registration { term, number };
         let mut claims = AdvisoryClaims::default();
         assert!(claims.record_ack(of(3, 1), at(1)));
-        assert_eq!(claims.lease_start, at(1));
+        assert_eq!(claims.lease_start(), at(1));
         // Once the next leader has collected claims, it may regrant whatever the old leader grants
         // afterward.
-        claims.registration = claims.registration.max(of(4, 0));
+        claims.advance_registration(of(4, 0));
         assert!(!claims.record_ack(of(3, 1), at(2)));
-        assert_eq!(claims.lease_start, at(1));
+        assert_eq!(claims.lease_start(), at(1));
         assert!(claims.record_ack(of(4, 1), at(3)));
-        assert_eq!(claims.lease_start, at(3));
+        assert_eq!(claims.lease_start(), at(3));
         // A new registration does not extend the lease on locks that were already held.
         let key =
             basalt_types::lock_tag::AdvisoryKey::from_bigint(basalt_base::DatabaseId::DEFAULT, 1);
@@ -28,7 +28,7 @@ mod held_locks {
         let claim = claims.request(1, lock, at(3)).unwrap();
         claims.resolve(claim, Some(LockScope::Session));
         assert!(claims.record_ack(of(4, 2), at(5)));
-        assert_eq!(claims.lease_start, at(3));
+        assert_eq!(claims.lease_start(), at(3));
         assert_eq!((claims.end_session(1), claims.lock_count()), (vec![claim.number], 0));
     }
 }

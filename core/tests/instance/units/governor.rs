@@ -13,10 +13,10 @@ use basalt_core::message::{GroupReport, Report};
 /// 10 ms apart. Returns the numbers of the turns after which planning is needed.
 fn turns(governor: &mut GovernorState, turns: std::ops::Range<u64>) -> Vec<u64> {
     let plans = |at: &u64| {
-        governor.dirty = false;
+        governor.clear_dirty();
         let tolerated = || Duration::from_millis(300);
         governor.update_reachability(Mono(at * 10_000_000), Duration::from_millis(100), tolerated);
-        governor.dirty
+        governor.is_dirty()
     };
     turns.filter(plans).collect()
 }
@@ -91,9 +91,9 @@ fn deposed_or_silent_leader_is_not_reported() {
     assert_eq!(leader(&mut governor, 0), Some(InstanceId(1)), "follower in a later term");
     governor.record_report(Mono(0), member_report(1, 1, false));
     assert_eq!(leader(&mut governor, 0), Some(InstanceId(1)), "stale report");
-    governor.dirty = false;
+    governor.clear_dirty();
     governor.record_report(Mono(0), member_report(1, 2, false));
-    assert_eq!((governor.dirty, leader(&mut governor, 0)), (true, None));
+    assert_eq!((governor.is_dirty(), leader(&mut governor, 0)), (true, None));
 
     governor.record_report(Mono(0), member_report(2, 3, true));
     assert_eq!(leader(&mut governor, 100), Some(InstanceId(2)));
@@ -114,9 +114,9 @@ fn followers_report_schema_progress_without_a_leader() {
     let mut record = |from, leads, schema| {
         let mut report = member_report(from, 2, leads);
         report.groups[0].schema = basalt_base::CatalogVersion(schema);
-        governor.dirty = false;
+        governor.clear_dirty();
         governor.record_report(Mono(0), report);
-        (governor.group_facts()[&GroupId(1)].schema_version.0, governor.dirty)
+        (governor.group_facts()[&GroupId(1)].schema_version.0, governor.is_dirty())
     };
     assert_eq!(record(1, true, 4), (4, true));
     assert_eq!(record(2, false, 5), (4, false), "only the leader's report counts");
@@ -130,14 +130,14 @@ fn raising_the_tolerance_applies_to_a_current_outage() {
     let report = report_of(1, Vec::new());
     governor.record_report(Mono(0), report);
     let mut watch = |at_ms: u64, tolerated_ms: u64| {
-        governor.dirty = false;
+        governor.clear_dirty();
         let tolerated = || Duration::from_millis(tolerated_ms);
         governor.update_reachability(
             Mono(at_ms * 1_000_000),
             Duration::from_millis(100),
             tolerated,
         );
-        governor.dirty
+        governor.is_dirty()
     };
     assert!(watch(0, 300) && watch(110, 300), "heard, then silent");
     assert!(watch(420, 300), "lost");
@@ -149,10 +149,10 @@ fn raising_the_tolerance_applies_to_a_current_outage() {
 fn report_triggers_planning_only_if_facts_change() {
     let mut governor = GovernorState::default();
     let mut plans = |at_ms: u64, from, term, committed| {
-        governor.dirty = false;
+        governor.clear_dirty();
         let report = report_of(from, vec![group_report(term, committed)]);
         governor.record_report(Mono(at_ms * 1_000_000), report);
-        governor.dirty
+        governor.is_dirty()
     };
     assert!(plans(0, 1, 2, 5), "first report of a group");
     assert!(!plans(250, 1, 2, 6), "no lag");

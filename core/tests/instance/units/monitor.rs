@@ -41,13 +41,13 @@ fn statement_lasts_until_the_end_of_the_turn_that_releases_its_reply() {
     let write = FinishedStatement { log_threshold, ..statement(2, "update") };
     tracker.record(FinishedStatement { barrier: Some(barrier.clone()), ..write });
     tracker.end_turn(Mono(0));
-    tracker.turn_ended = Mono(MS);
+    tracker.record_turn_end(Mono(MS));
     tracker.measure_released(&ring);
     assert_eq!((total_us(&mut tracker, 1), total_us(&mut tracker, 2)), (Some(1_000), None));
     barrier.open();
     tracker.end_turn(Mono(5 * MS));
     tracker.measure_released(&ring);
-    assert_eq!((total_us(&mut tracker, 2), tracker.slow_statements), (Some(5_000), 1));
+    assert_eq!((total_us(&mut tracker, 2), tracker.slow_statements()), (Some(5_000), 1));
 }
 
 #[test]

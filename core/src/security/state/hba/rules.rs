@@ -74,8 +74,8 @@ pub(super) enum UserPattern {
 /// A range of addresses. `address` and `mask` are of the same family.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Network {
-    pub address: IpAddr,
-    pub mask: IpAddr,
+    pub(in crate::security) address: IpAddr,
+    pub(in crate::security) mask: IpAddr,
 }
 
 /// The place from which a client connects.

@@ -3,7 +3,7 @@
 /// A word without its quotes.
 #[derive(Default)]
 pub struct Token {
-    pub text: String,
+    pub(in crate::security) text: String,
     /// Whether it began with a quote, which makes a keyword an ordinary name.
     pub(super) is_quoted: bool,
 }
