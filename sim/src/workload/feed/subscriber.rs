@@ -179,7 +179,11 @@ impl Subscriber {
             match if polls { self.poll().await? } else { self.stream().await? } {
                 End::Closed => {}
                 End::Failed(reason) => self.session.back_off(&mut retries, &reason).await?,
-                End::SlotLost => return Ok(false),
+                End::SlotLost => {
+                    // The mirror may have had states that this subscriber will never receive.
+                    self.committed.borrow_mut().mirrored.clear();
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
