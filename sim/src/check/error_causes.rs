@@ -571,8 +571,13 @@ impl ErrorCauses {
         match claim {
             Claim::Nothing if !self.has_recovery => return None,
             Claim::Cycle if !self.disturbances.lock_waits.confirms(error, during) => return None,
-            // The logs confirm a writer that is named. Only a lack of privileges may hide it.
-            Claim::Write if error.contains(HIDDEN_WRITER) && !self.has_role(request) => {
+            // The logs confirm a writer that is named. Only a lack of privileges, or an old version
+            // that has been flushed, may hide it.
+            Claim::Write
+                if error.contains(HIDDEN_WRITER)
+                    && !self.has_role(request)
+                    && !self.has_flushes =>
+            {
                 return None;
             }
             Claim::Move => return self.cause_of_move(request, participants),

@@ -487,7 +487,11 @@ impl Session {
             Some(if is_replication { connection.streaming_copies() } else { connection });
         match self.event(CONNECT_TIMEOUT_NS).await? {
             Ok(ClientEvent::Ready) => {
-                Ok(Ok(self.connection.iter().all(|client| client.startup_notices().is_empty())))
+                // A replication connection receives its notices as events of the stream.
+                let is_current = |client: &mut PgClient| {
+                    client.startup_notices().is_empty() && client.copy_event().is_none()
+                };
+                Ok(Ok(self.connection.iter_mut().all(is_current)))
             }
             Ok(event) => Err(Problem::Wrong(format!("unexpected {event:?}"))),
             Err(reason) => Ok(Err(reason)),

@@ -163,8 +163,11 @@ impl World<'_> {
         for freeze in std::mem::take(&mut self.monitor.handovers.ended) {
             let lasted_ns = freeze.until_ns - freeze.from_ns;
             let mut faults = self.disturbances.faults.iter();
+            // A full destination waits for memory before it takes or refuses the last rows.
+            let hosts: Vec<u16> = (0..self.hosts.len() as u16).collect();
             if lasted_ns > FREEZE_NS + FREEZE_HOPS * self.plan.topology.latency_ns_max()
                 && self.phase != Phase::Setup
+                && self.disturbances.least(Gauge::FreeMemory, &hosts, freeze) != Some(0)
                 && !faults.any(|fault| fault.with_grace().overlaps(freeze))
             {
                 let message = format!("buckets were frozen for {} ms", lasted_ns / 1_000_000);

@@ -189,7 +189,12 @@ impl Runner {
 /// Returns whether `reply` has the properties that hold in any order of the transactions.
 fn is_plausible(request: &Request, reply: &Reply) -> bool {
     match (request.purpose, reply.sqlstate()) {
-        (_, None) => !request.text.contains(" as holds") || reply.value() == Some("t"),
+        (_, None) if request.text.contains(" as holds") => {
+            // The insert of a marker can follow the query in the same message.
+            let query = reply.results.iter().rfind(|result| !result.columns.is_empty());
+            query.is_some_and(|result| result.rows == [[Some("t".to_owned())]])
+        }
+        (_, None) => true,
         (Purpose::Statement(Kind::Maintenance), Some(state)) => REFUSALS.contains(&state),
         // The reference would agree with an error such as 0A000, and leave a feature untested.
         (Purpose::Statement(kind), Some(state)) if kind.is_concurrent() => {

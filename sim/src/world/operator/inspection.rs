@@ -59,8 +59,9 @@ impl World<'_> {
     /// Returns a running instance that stores rows.
     fn random_replica(&self, rng: &mut Rng) -> Option<u16> {
         let stores_rows = |host: &&Host| {
+            let owned = host.process.as_ref().and_then(|of| of.node.instance.owned_buckets());
             host.is_healthy()
-                && host.replica_set().is_some()
+                && owned.is_some_and(|(.., buckets)| !buckets.is_empty())
                 && host.views.iter().all(|view| !view.member.is_witness())
         };
         let replicas = self.hosts.iter().filter(stores_rows).map(|host| host.config.node);

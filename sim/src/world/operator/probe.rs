@@ -26,6 +26,9 @@ use crate::world::phases::Phase;
 /// The number of periods between reports after which the silence of an instance must be noticed.
 const REPORT_PERIODS: u64 = 12;
 
+/// A phrase of the alert about a replica whose rows exceed its share of memory.
+const FULL_REPLICA: &str = "stopped replicating";
+
 /// A phrase of an alert, and a test for the kinds of fault that can cause it.
 type Cause = (&'static str, fn(FaultKind) -> bool);
 
@@ -38,7 +41,7 @@ const PASSING_ALERTS: [Cause; 8] = [
     ("is degraded", FaultKind::may_cause_errors),
     ("in-doubt", FaultKind::may_cause_errors),
     ("disk space", |kind| kind == FaultKind::DiskFull),
-    ("stopped replicating", |kind| kind == FaultKind::ProcessLowMemory),
+    (FULL_REPLICA, |kind| kind == FaultKind::ProcessLowMemory),
     ("the clock of instance", is_clock_fault),
 ];
 /// The alerts that can outlast their cause.
@@ -193,8 +196,11 @@ impl World<'_> {
             return true;
         };
         let elapsed_ms = (self.now_ns - self.chaos_start_ns) / 1_000_000;
+        // After a restart, a replica with ballast counts as full until it knows the others' limits.
+        let follows_restart = self.plan.has(Feature::Ballast) && alert.contains(FULL_REPLICA);
         let is_cause = |kind: FaultKind| {
             can_cause(kind)
+                || follows_restart && kind.may_cause_errors()
                 || kind.area() == FaultArea::Protocol && can_cause(FaultKind::ProcessKill)
         };
         // The initial instances of a cluster report what is still missing.
