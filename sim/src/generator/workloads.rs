@@ -86,7 +86,9 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
 fn omitted_kinds(plan: &Plan) -> BTreeSet<Kind> {
     let named = plan.recipe.omitted_sql.iter().flat_map(|name| Kind::named(name));
     // A snapshot that exists on only one follower cannot serve functions.
-    named.chain(plan.has(FollowerReads).then_some(Kind::ReadOnly)).collect()
+    let named = named.chain(plan.has(FollowerReads).then_some(Kind::ReadOnly));
+    // The old format takes the text from `pg_stat_activity`, which hides it after `SET ROLE`.
+    named.chain(plan.has(Upgrade).then_some(Kind::CurrentQuery)).collect()
 }
 
 fn shared(plan: &Plan, rng: &mut Rng) -> Workload {

@@ -533,7 +533,9 @@ impl Builder {
             let relations = words(&text).filter_map(|word| self.model.relation_named(word));
             let large = relations.filter(|relation| relation.is_large()).count();
             let is_affordable = large == 0 || large == 1 && scans <= 2;
-            if is_affordable && scans <= scans_max && aliases <= 2 * scans_max {
+            let is_omitted =
+                !self.weights.contains_key(&Kind::CurrentQuery) && text.contains("current_query()");
+            if is_affordable && !is_omitted && scans <= scans_max && aliases <= 2 * scans_max {
                 return tree;
             }
         }

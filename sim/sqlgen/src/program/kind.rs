@@ -245,6 +245,7 @@ kinds! {
     LargeTable "large-table" Feature Part 1 Safe "generate_series(1, 1100)";
     SecondClient "second-client" Feature Part 1 Safe "/* second client */";
     Bind "bind" Feature Part 1 Safe "/* bind */";
+    CurrentQuery "current-query" Feature Part 1 Safe "current_query()";
     RoutineCall "routine-call" Feature Part 1 Safe "same((";
     PlainExpressions "plain-expressions" Feature Part 1 Safe ".id between 12 and 0)";
     ReadOnly "read-only" Feature Part 1 Safe ", read only";
