@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{GroupId, LogIndex};
 
+use super::host::Host;
 use super::phases::Phase;
 use super::{SAMPLE_NS, World};
 use crate::basalt::Basalt;
@@ -74,9 +75,21 @@ impl World<'_> {
         set(Gauge::Buckets, instance.ownership_version().unwrap_or(0));
         set(Gauge::Revocations, instance.snapshot_revocations());
         if machine.config.limits.contains_key(&Limit::MemoryBytes) {
-            let usable = instance.memory_view().limit * USABLE_MEMORY_PERCENT / 100;
-            set(Gauge::FreeMemory, usable.saturating_sub(instance.counted_bytes()));
+            let usable = self.effective_memory_limit(machine) * USABLE_MEMORY_PERCENT / 100;
+            let free = usable.saturating_sub(instance.counted_bytes());
+            self.disturbances.set(self.now_ns, host, Gauge::FreeMemory, free);
         }
+    }
+
+    /// Returns the memory limit that `host` may keep to. Beside another fault, its quorum may need
+    /// the replica with the lowest limit.
+    fn effective_memory_limit(&self, host: &Host) -> u64 {
+        let may_be_needed = |other: &&Host| {
+            other.config.node == host.config.node
+                || other.replica_set() == host.replica_set() && !self.is_only_short_of_room()
+        };
+        let limit_of = |other: &Host| other.config.limits.get(&Limit::MemoryBytes).copied();
+        self.hosts.iter().filter(may_be_needed).filter_map(limit_of).min().unwrap_or_default()
     }
 
     fn expects_disturbances(&self) -> bool {

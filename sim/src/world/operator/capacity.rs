@@ -41,7 +41,7 @@ impl Host {
 impl World<'_> {
     /// Returns whether all instances run, and no active fault disturbs them except by a lack of
     /// memory or disk space.
-    pub(super) fn is_only_short_of_room(&self) -> bool {
+    pub(in crate::world) fn is_only_short_of_room(&self) -> bool {
         let is_shortage = |kind| matches!(kind, FaultKind::ProcessLowMemory | FaultKind::DiskFull);
         let mut kinds = self.active_faults.iter().map(|(_, fault, _)| fault.kind);
         kinds.all(|kind| is_shortage(kind) || !kind.may_cause_errors())
