@@ -131,14 +131,15 @@ async fn prepare<O: ObjectStore>(
     if let Some(Destination { point, .. }) = &resumed {
         (options.backup, options.until) = (Some(point.backup.clone()), Some(point.until));
     }
-    let backup = choose(archive::list(store).await?, &options)?;
+    let backups = archive::list(store).await?;
+    let backup = choose(backups.clone(), &options)?;
     let until = match (options.until, &backup.damage) {
         (Some(until), _) => until,
         (None, Some(damage)) => return Err(damage.clone()),
         (None, None) => backup.latest().unwrap_or_default(),
     };
     if resumed.is_none() {
-        check_clock(&backup, until)?;
+        check_clock(&backup, &backups, until)?;
     }
     session.report(Progress::Verifying(&backup.id));
     let plan = plan_restore(session, store, failures, &backup, until).await?;
@@ -297,12 +298,18 @@ async fn verify_rows<O: ObjectStore>(
 }
 
 /// Checks that the stamps in `backup` tell which transactions had committed at the time `until`.
+/// A backup that ended while the clock was still wrong has no record of that, so `all` backups at
+/// the location are consulted.
 ///
 /// # Errors
 /// `55000` if the commits of that time were stamped with a later one.
-fn check_clock(backup: &Backup, until: Timestamp) -> SqlResult<()> {
-    let Some(last) = backup.last.as_ref().filter(|last| last.stamp != until) else { return Ok(()) };
-    let mut errors = last.clock_errors.iter();
+fn check_clock(backup: &Backup, all: &[Backup], until: Timestamp) -> SqlResult<()> {
+    if backup.last.as_ref().is_none_or(|last| last.stamp == until) {
+        return Ok(());
+    }
+    let of_cluster = all.iter().filter(|other| other.origin.cluster == backup.origin.cluster);
+    let ends = of_cluster.flat_map(|other| &other.last);
+    let mut errors = ends.flat_map(|last| &last.clock_errors);
     let Some((first, last)) = errors.find(|(first, last)| (*first..=*last).contains(&until)) else {
         return Ok(());
     };

@@ -842,6 +842,24 @@ fn restore_refuses_the_times_that_the_only_clock_has_spoiled() {
 }
 
 #[test]
+fn restore_refuses_a_spoiled_time_that_only_a_later_backup_knows_of() {
+    let (mut source, mut store) = (Cluster::empty(1, 60), Store::new());
+    source.run("create table t (id int primary key)");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.world.nodes[0].clock_offset_us = super::clocks::DAY_US;
+    source.world.run(Duration::from_secs(1));
+    source.run("insert into t values (1)");
+    // This backup now seems to cover the whole next day.
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.world.nodes[0].clock_offset_us = 0;
+    source.world.run(Duration::from_secs(1));
+    source.remember();
+    source.back_up(&mut store, Mode::Full).unwrap();
+    let error = Cluster::empty(1, 60).restore(&mut store, Some(source.history[0].0)).unwrap_err();
+    assert!(error.message.contains("clock had been wrong"), "{error}");
+}
+
+#[test]
 fn backups_get_ascending_ids_while_the_stamps_stand_still() {
     let (mut source, mut store) = backup_after_a_clock_jump(1);
     let mut newest = String::new();

@@ -159,7 +159,8 @@ fn check_earlier_state(
         _ => (&backups[0].0, backups[0].1),
     };
     let (name, until) = (format!("backup {}", backup.id), Timestamp(stamp));
-    let mut clock_errors = backup.last.iter().flat_map(|last| &last.clock_errors);
+    let all = run_blocking(archive::list(store)).map_err(|error| error.to_string())?;
+    let mut clock_errors = all.iter().flat_map(|of| &of.last).flat_map(|last| &last.clock_errors);
     if clock_errors.any(|(first, last)| (*first..=*last).contains(&until)) {
         // A restore to such a stamp is refused, because it would not be one to that time.
         return Ok(());
