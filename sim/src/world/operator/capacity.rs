@@ -25,6 +25,8 @@ const GATHERED_PERCENT: u64 = 45;
 const LARGE_PERCENT: u64 = 10;
 /// The unsynced log that a follower accepts even with a tiny memory limit, plus one entry.
 const UNSYNCED_BYTES: u64 = (1 << 20) + (256 << 10);
+/// The same for the committed entries that it accepts ahead of its rows while it catches up.
+const BACKLOG_BYTES: u64 = (4 << 20) + (256 << 10);
 
 impl Host {
     /// Returns the memory use of the instance, and all the bytes that it accounts for.
@@ -118,9 +120,11 @@ impl World<'_> {
     pub(super) fn check_log_memory(&mut self) {
         let Some(log) = self.plan.limits.get(&Limit::LogBeforeSnapshotBytes) else { return };
         let excess = self.hosts.iter().find_map(|host| {
-            let (MemoryView { session_bytes, limit, .. }, counted) = host.memory();
+            let (MemoryView { session_bytes, row_bytes, limit, .. }, counted) = host.memory();
             let (name, bytes) = (&host.config.name, counted - session_bytes);
-            (bytes > limit + log + UNSYNCED_BYTES)
+            // Retained row versions can fill a follower after it has accepted its backlog.
+            let allowed = if row_bytes >= limit { BACKLOG_BYTES } else { log + UNSYNCED_BYTES };
+            (bytes > limit + allowed)
                 .then(|| format!("the rows and logs of {name} take {bytes} of {limit} bytes"))
         });
         if let Some(message) = excess {
