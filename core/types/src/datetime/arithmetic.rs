@@ -141,7 +141,7 @@ pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
         return error(SqlState::DatetimeFieldOverflow, "stride must be greater than zero");
     }
     let distance = micros.checked_sub(origin).ok_or_else(interval_out_of_range)?;
-    check_range(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
+    check_range(micros.checked_sub(distance.rem_euclid(length)))
 }
 
 /// Implements `time + interval`, wrapping at midnight. `micros` and the result are in microseconds
