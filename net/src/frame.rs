@@ -26,6 +26,10 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 pub const HELLO_BYTES_MAX: usize = 1 << 10;
 
 const HEADER_BYTES: usize = 8;
+/// The sizes of the frames that are copied out of the decoder's buffer. The Raft log retains slices
+/// of frames and accounts only for their length, but a frame of about one read would retain a
+/// buffer of two. Smaller frames fill a buffer together, and a larger one fills it alone.
+const COPIED_FRAME_BYTES: std::ops::Range<usize> = 16 << 10..1 << 20;
 
 // The largest forwarded payload must fit in a frame, with 4 MiB to spare for its envelope.
 const _: () = assert!(limits::FORWARDED_BYTES_MAX + (4 << 20) < FRAME_BYTES_MAX);
@@ -149,7 +153,13 @@ impl FrameDecoder {
         if self.buffer.len() < bytes {
             return Ok(None);
         }
-        let mut body = self.buffer.split_to(bytes).freeze();
+        let mut body = if COPIED_FRAME_BYTES.contains(&bytes) {
+            let copy = Bytes::copy_from_slice(&self.buffer[..bytes]);
+            self.buffer.advance(bytes);
+            copy
+        } else {
+            self.buffer.split_to(bytes).freeze()
+        };
         body.advance(HEADER_BYTES);
         if crc32fast::hash(&body) != checksum {
             return Err(FrameError::Checksum);
@@ -189,6 +199,25 @@ mod tests {
             frames.push(frame);
         }
         Ok(frames)
+    }
+
+    #[test]
+    fn frames_of_about_one_read_retain_only_their_own_bytes() {
+        let mut stream = Vec::new();
+        for _ in 0..8 {
+            append(&mut stream, FrameKind::Roster, |out| out.extend([7; 68 << 10])).unwrap();
+        }
+        let mut decoder = FrameDecoder::new();
+        decoder.allow_messages();
+        let mut frames = Vec::new();
+        for read in stream.chunks(crate::inbox::READ_BYTES_MAX) {
+            decoder.push(read);
+            frames.extend(decode_all(&mut decoder).unwrap());
+        }
+        drop(decoder);
+        let capacity = |frame: Bytes| frame.try_into_mut().unwrap().capacity();
+        let retained: Vec<usize> = frames.into_iter().map(|(_, frame)| capacity(frame)).collect();
+        assert_eq!(retained, [68 << 10; 8]);
     }
 
     proptest! {

@@ -87,9 +87,14 @@ const LARGE_SESSION_DIVISOR: u64 = 32;
 const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 /// A follower's entries that are not synced yet may take the memory limit divided by this number,
 /// or a quarter of its free memory if that is less, but always `UNSYNCED_BYTES_MIN`. Each of their
-/// bytes is in the Raft log and in a WAL buffer, and later in a row version.
-const UNSYNCED_DIVISOR: u64 = 8;
+/// bytes is in the Raft log and in a WAL buffer, twice while that grows, and later in a row version.
+const UNSYNCED_DIVISOR: u64 = 16;
 const UNSYNCED_BYTES_MIN: u64 = 1 << 20;
+/// The free memory that a follower with a long log keeps for costs that do not shrink with its
+/// limit: the allocator's metadata and freed pages, and the entries that arrive between two
+/// measurements. It is at most the memory limit divided by `BURST_DIVISOR`.
+const BURST_BYTES: u64 = 16 << 20;
+const BURST_DIVISOR: u64 = 4;
 
 /// The share of the memory limit, in percent, that a hint recommends for rows and indexes.
 const RECOMMENDED_ROWS_PERCENT: u64 = 70;
@@ -435,7 +440,13 @@ impl State {
             return false;
         }
         let current = self.memory.usage(&self.env, &self.replicas);
-        let available = current.available(MemoryDemand::Delete);
+        let mut available = current.available(MemoryDemand::Delete);
+        // A short log gets no reserve, or rows near the limit would stop every follower for the
+        // duration of every snapshot.
+        let log_bytes = self.replicas.shard.as_ref().map_or(0, |s| s.group.node().log_bytes());
+        if log_bytes as u64 > self.env.config.limits.log_before_snapshot {
+            available = available.saturating_sub(BURST_BYTES.min(current.limit / BURST_DIVISOR));
+        }
         let allowed = (current.limit / UNSYNCED_DIVISOR).min(available / 4).max(UNSYNCED_BYTES_MIN);
         let awaits = unsynced > allowed || is_compacting && available == 0;
         if awaits {
