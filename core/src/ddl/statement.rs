@@ -459,7 +459,7 @@ async fn execute_resolved(
     let ops = resolution.ops();
     let stored = changed_tables(owners, ops)?;
     let old = |op: &SchemaOp| stored.get(&op.relation()?);
-    check_no_pending_triggers(transaction, call.prepared, &stored)?;
+    check_no_pending_triggers(transaction, call.prepared, ops, &stored)?;
     owners.install(stored.keys().copied()).await?;
     deferred_keys::before_change(owners, call.context, stored.keys().copied().collect()).await?;
     let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
@@ -674,16 +674,18 @@ impl State {
     }
 }
 
-/// Fails with SQLSTATE 55006 if `prepared` changes one of `tables` while that table has pending
+/// Fails with SQLSTATE 55006 if the `ops` of `prepared` change one of `tables` while it has pending
 /// trigger events, unless the change [keeps them valid](keeps_trigger_events).
 fn check_no_pending_triggers(
     transaction: &Transaction,
     prepared: &Prepared,
+    ops: &[SchemaOp],
     tables: &BTreeMap<TableId, TableRef>,
 ) -> SqlResult<()> {
     let Plan::Ddl(Ddl { tag, request, .. }, _) = &prepared.plan else { return Ok(()) };
     let deferred = transaction.deferred_triggers.borrow();
-    match deferred.pending_tables().find_map(|pending| tables.get(&pending.id)) {
+    let mut changed = deferred.pending_tables().filter_map(|pending| tables.get(&pending.id));
+    match changed.find(|table| !only_becomes_referenced(table, ops)) {
         Some(table) if !request.as_ref().is_some_and(keeps_trigger_events) => {
             let tag = tag.replace("TRUNCATE TABLE", "TRUNCATE");
             let message =
@@ -692,6 +694,17 @@ fn check_no_pending_triggers(
         }
         _ => Ok(()),
     }
+}
+
+/// Returns whether `ops` change `old` only by adding foreign keys of other tables that reference it.
+fn only_becomes_referenced(old: &TableDef, ops: &[SchemaOp]) -> bool {
+    let is_referenced = |new: &TableDef| {
+        let mut rest = TableDef { version: old.version, ..new.clone() };
+        rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
+        rest == *old && new.constraints.referenced_by.len() > old.constraints.referenced_by.len()
+    };
+    let mut own = ops.iter().filter(|op| op.relation() == Some(old.id));
+    own.all(|op| op.new_definition().is_some_and(|new| is_referenced(new)))
 }
 
 /// Returns whether `request` changes neither the rows of a table nor their layout, so that
