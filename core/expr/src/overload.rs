@@ -70,6 +70,10 @@ pub fn resolve_operator(
             Err(SqlError::unsupported(format_args!("operator {text}")))
         }
         OverloadChoice::None => Err(no_operator(name, left, right)),
+        // PostgreSQL declares each array operator once, for two arrays of the same type.
+        OverloadChoice::Ambiguous if given.iter().all(|ty| ty.element().is_some()) => {
+            Err(no_operator(name, left, right))
+        }
         OverloadChoice::Ambiguous => Err(ambiguous_operator(name, left, right)),
     }
 }
@@ -502,6 +506,7 @@ mod tests {
             ("%", Int8, Int4, "bigint % bigint"),
             ("=", Int4Array, Unknown, "integer[] = integer[]"),
             ("||", Int4Array, Text, "operator does not exist: integer[] || text"),
+            ("=", TextArray, VarcharArray, "operator does not exist: text[] = character varying[]"),
             ("@>", Int4, Int4, "operator does not exist: integer @> integer"),
             ("||", Bytea, Varchar, "operator bytea || character varying is not supported"),
             ("-", TimestampTz, Date, "timestamp with time zone - timestamp with time zone"),
