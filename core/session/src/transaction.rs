@@ -90,6 +90,8 @@ pub struct Transaction {
     /// The half-open range of attempt numbers whose reads must be ignored, because their statement
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
+    /// The attempt number and the number of completed statements right after the latest restart.
+    restarted_at: Cell<Option<(u64, u64)>>,
     reads: Cell<ReadConsistency>,
     /// The first attempt that has read rows.
     first_read: Cell<Option<u64>>,
@@ -235,6 +237,7 @@ impl Transaction {
             attempt: Cell::new(0),
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
+            restarted_at: Cell::default(),
             reads: Cell::default(),
             first_read: Cell::default(),
             shared_snapshot: RefCell::default(),
@@ -623,7 +626,12 @@ impl Transaction {
     /// Marks the next attempt as the first attempt of a statement that may be
     /// [restarted](Transaction::restart_statement).
     pub fn begin_statement(&self) {
-        self.statement_first_attempt.set(self.attempt.get() + 1);
+        // A restarted statement that begins again keeps its first attempt. A participant that the
+        // new attempts miss must still discard the reads of the earlier ones.
+        let position = (self.attempt.get(), self.completed_statements.get());
+        if self.restarted_at.get() != Some(position) {
+            self.statement_first_attempt.set(self.attempt.get() + 1);
+        }
     }
 
     /// Restarts the current statement, discarding its reads and writes. The client has not seen any
@@ -632,6 +640,7 @@ impl Transaction {
         self.roll_back_to(self.completed_statements.get());
         let from = self.statement_first_attempt.get();
         self.void_attempts.set((from, self.attempt.get()));
+        self.restarted_at.set(Some((self.attempt.get(), self.completed_statements.get())));
         // The client has seen nothing from participants that joined during this statement, so a new
         // leader may start them again.
         for part in self.participants.borrow_mut().values_mut() {
@@ -947,6 +956,22 @@ mod tests {
         transaction.next_attempt();
         transaction.restart_statement();
         assert_eq!(first_answered(), whole);
+    }
+
+    #[test]
+    fn all_attempts_of_a_statement_that_begins_again_stay_void() {
+        let (group, instance) = (GroupId(2), basalt_base::InstanceId(1));
+        let transaction = Transaction::begin(TransactionId { instance, number: 1 }, 0);
+        let void_after_restart = || {
+            transaction.begin_statement();
+            transaction.next_attempt();
+            transaction.restart_statement();
+            transaction.progress(group).void_attempts
+        };
+        assert_eq!([void_after_restart(), void_after_restart()], [(1, 2), (1, 4)]);
+        // The reads of a statement that has completed are never void.
+        transaction.next_statement();
+        assert_eq!(void_after_restart(), (5, 6));
     }
 
     #[test]
