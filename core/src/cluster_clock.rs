@@ -215,6 +215,12 @@ impl ClockSamples {
     pub fn correction(&self, id: InstanceId, clock: &ClusterClock) -> Option<ClockCorrection> {
         let Sample { reading, mono_offset, is_confirmed, .. } = self.samples.get(&id)?;
         let cluster_epoch = clock.epoch?.wrapping_sub(*mono_offset);
+        // A delayed report makes a correct clock seem behind. Correcting it would move the
+        // instance's commit stamps ahead by the delay, so a later report must confirm the reading.
+        let behind_us = cluster_epoch.wrapping_sub(reading.local_epoch);
+        if !is_confirmed && behind_us > CORRECTION_US.cast_signed() {
+            return None;
+        }
         let is_wrong = |known: i64| *is_confirmed && known.abs_diff(cluster_epoch) > CORRECTION_US;
         let correction = ClockCorrection { local_epoch: reading.local_epoch, cluster_epoch };
         reading.cluster_epoch.is_none_or(is_wrong).then_some(correction)

@@ -137,6 +137,20 @@ fn delayed_reports_do_not_set_the_first_time() {
 }
 
 #[test]
+fn delayed_report_does_not_set_the_time_of_its_sender_ahead() {
+    let (mut samples, mut clock) = (ClockSamples::default(), ClusterClock::default());
+    clock.advance(Now { mono: Mono(9_000 * MS), wall: Wall(EPOCH_US + 9_000_000) });
+    let reading = clock.reading();
+    samples.record(InstanceId(1), reading, Mono(9_000 * MS));
+    samples.agree(&mut clock, 1, |_| true);
+    samples.record(InstanceId(2), ClockReading { mono_us: 7_000_000, ..reading }, Mono(9_000 * MS));
+    assert_eq!(samples.correction(InstanceId(2), &clock), None);
+    samples.record(InstanceId(2), ClockReading { mono_us: 9_250_000, ..reading }, Mono(9_250 * MS));
+    let correction = samples.correction(InstanceId(2), &clock).unwrap();
+    assert_eq!(correction.cluster_epoch, reading.local_epoch);
+}
+
+#[test]
 fn delayed_reports_do_not_set_the_time_back() {
     let (mut samples, mut clock) = (ClockSamples::default(), ClusterClock::default());
     let epoch = EPOCH_US.cast_signed();
