@@ -162,6 +162,25 @@ fn partitioned_leader_rolls_back_its_intents() {
 }
 
 #[test]
+fn large_commit_that_waits_for_another_survives_a_gap_in_the_lease() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let fill = "begin; insert into u select generate_series(1, 5000)";
+    world.expect(leader, SHORT, &[(fill, "INSERT 0 5000")]);
+    world.query(leader, LONG, "update t set v = 2");
+    run_to_intents(&mut world, leader, 1);
+    world.nodes.iter_mut().for_each(|node| node.unreachable = vec![0, 1, 2]);
+    world.query(leader, SHORT, "commit");
+    while world.state(leader, State::is_shard_leader) {
+        world.run(Duration::from_millis(1));
+    }
+    world.run(Duration::from_millis(25));
+    world.nodes.iter_mut().for_each(|node| node.unreachable.clear());
+    world.run(Duration::from_secs(1));
+    assert!(world.received(leader, SHORT, "COMMIT"), "{:?}", world.response(leader, SHORT));
+}
+
+#[test]
 fn large_commit_aborts_when_client_disconnects() {
     let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];

@@ -773,13 +773,15 @@ impl State {
         term: Term,
         tables: &Rc<BTreeSet<TableId>>,
     ) -> Result<bool, LargeCommitError> {
-        let leads = self.is_shard_leader();
+        let may_serve = self.is_shard_leader();
         let is_held = tables.iter().any(|table| self.replicas.is_table_held(*table));
-        let shard = self.replicas.shard.as_ref().filter(|_| leads);
+        let shard = self.replicas.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
         let (Some(shard), Some(leader)) = (shard, self.replicas.leader.get_mut(term)) else {
             return Err(LargeCommitError::LeadershipLost);
         };
-        let is_free = leader.large_commit_lock.is_free_for(tables)
+        // A lease can lapse and be renewed within a term, so its absence only delays the commit.
+        let is_free = may_serve
+            && leader.large_commit_lock.is_free_for(tables)
             && !shard.store.has_intents()
             && !shard.snapshot_is_due;
         if is_held {
