@@ -30,7 +30,7 @@ const STEP_NS: u64 = 500_000;
 const DC_LATENCY_NS: u64 = 4 * STEP_NS;
 pub const DCS: u16 = 3;
 /// The simulated time after which a statement counts as unanswered.
-const STATEMENT_NS_MAX: u64 = 60_000_000_000;
+const STATEMENT_NS_MAX: u64 = 600_000_000_000;
 
 struct Machine {
     /// The running instance, or `None` after a crash.

@@ -53,10 +53,11 @@ create trigger overwrite$NEW before [[insert;;update;;insert or update]] on $TAB
 create trigger rows$NEW after [[insert on $TABLE referencing new;;update on $TABLE referencing
     [[old;;new]];;delete on $TABLE referencing old]] table changed execute function audit()
 
--- PostgreSQL 15 omits generated values from the transition rows of a partition of another layout.
+-- In a partition of another layout, PostgreSQL 15 omits generated values from the new transition
+-- rows, and reports a row that MERGE has inserted in place of one that it then updates.
 --: statement-trigger attached-partition
-create trigger rows$NEW after [[insert;;update]] on $TABLE referencing new table changed
-    execute function audit('twice[^ ]*')
+create trigger rows$NEW after [[insert on $TABLE referencing new;;update on $TABLE referencing old]]
+    table changed execute function audit('twice[^ ]*')
 
 --: deferred-trigger
 create constraint trigger late$NEW after insert or update or delete on $TABLE initially deferred
