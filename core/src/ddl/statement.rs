@@ -701,10 +701,10 @@ fn only_becomes_referenced(old: &TableDef, ops: &[SchemaOp]) -> bool {
     let is_referenced = |new: &TableDef| {
         let mut rest = TableDef { version: old.version, ..new.clone() };
         rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
-        rest == *old && new.constraints.referenced_by.len() > old.constraints.referenced_by.len()
+        rest == *old && new.constraints.referenced_by.starts_with(&old.constraints.referenced_by)
     };
     let mut own = ops.iter().filter(|op| op.relation() == Some(old.id));
-    own.all(|op| op.new_definition().is_some_and(|new| is_referenced(new)))
+    own.all(|op| matches!(op, SchemaOp::AlterTable(new) if is_referenced(new)))
 }
 
 /// Returns whether `request` changes neither the rows of a table nor their layout, so that
