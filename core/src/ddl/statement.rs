@@ -700,6 +700,7 @@ fn check_no_pending_triggers(
 fn only_becomes_referenced(old: &TableDef, ops: &[SchemaOp]) -> bool {
     let is_referenced = |new: &TableDef| {
         let mut rest = TableDef { version: old.version, ..new.clone() };
+        rest.global_indexes.clone_from(&old.global_indexes);
         rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
         rest == *old && new.constraints.referenced_by.starts_with(&old.constraints.referenced_by)
     };
