@@ -93,6 +93,8 @@ const SLICED_RESPONSE_NS_MAX: u64 = 10 * RESPONSE_NS_MAX;
 /// The sequential messages that a generated statement may need in addition. A trigger can make four
 /// round trips for each row of a large table.
 const PROGRAM_HOPS_MAX: u64 = 10_000;
+/// The same for a read of a slot, which fetches each transaction of several log entries separately.
+const FEED_HOPS_MAX: u64 = 1_000;
 const AUDIT_NS: u64 = 30_000_000_000;
 /// The minimum duration of the quiesce phase, which then continues until all resources are
 /// released.
@@ -321,6 +323,9 @@ impl World<'_> {
             let mut bound_ns = if is_sliced { SLICED_RESPONSE_NS_MAX } else { RESPONSE_NS_MAX };
             if wait.op.is_none() && self.plan.has(Feature::Programs) {
                 bound_ns = bound_ns.max(PROGRAM_HOPS_MAX * self.plan.topology.latency_ns_max());
+            }
+            if wait.op.is_none() && self.plan.has(Feature::Feed) {
+                bound_ns = bound_ns.max(FEED_HOPS_MAX * self.plan.topology.latency_ns_max());
             }
             let waited_ns = self.now_ns.saturating_sub(wait.since_ns.max(healthy_ns));
             (wait.op.is_some() || self.live_connection_of(id).is_some())

@@ -198,7 +198,7 @@ fn is_plausible(request: &Request, reply: &Reply) -> bool {
         (Purpose::Statement(Kind::Maintenance), Some(state)) => REFUSALS.contains(&state),
         // The reference would agree with an error such as 0A000, and leave a feature untested.
         (Purpose::Statement(kind), Some(state)) if kind.is_concurrent() => {
-            state.starts_with('2') || ["42501", "P0002"].contains(&state)
+            state.starts_with('2') || ["42501", "55006", "P0002"].contains(&state)
         }
         (_, Some(state)) => !state.starts_with("XX"),
     }
