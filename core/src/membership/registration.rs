@@ -107,7 +107,9 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 /// tiers contradict the configuration.
 pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(ring) = &state.replicas.ring else { return };
-    if state.membership.reports.registered_at == ring.applied {
+    // A replica that lags, for example on a full disk, does not show the accepted update yet.
+    let reports = &state.membership.reports;
+    if reports.registered_at == ring.applied || ring.applied < reports.update_index {
         return;
     }
     let Some(own) = ring.state.instances.get(&state.env.instance_id()) else { return };
@@ -159,10 +161,16 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     state.env.spawner.spawn(async move {
         let request = RequestKind::Ring { entry: entry.encode() };
         let outcome = client::call_leader(&instance, GroupId::RING, request, deadline).await;
-        if let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome {
-            // Back off, because every attempt appends an entry to the ring log.
-            tracing::warn!(%error, "the ring rejected this instance's registration update");
-            wait::pause_for(&instance, STEP_TIMEOUT).await;
+        match outcome {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => {
+                instance.borrow_mut().membership.reports.update_index = index;
+            }
+            RpcOutcome::Response(ResponseKind::Failed(error)) => {
+                // Back off, because every attempt appends an entry to the ring log.
+                tracing::warn!(%error, "the ring rejected this instance's registration update");
+                wait::pause_for(&instance, STEP_TIMEOUT).await;
+            }
+            _ => {}
         }
         instance.borrow_mut().membership.reports.is_registering = false;
     });

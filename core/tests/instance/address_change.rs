@@ -54,6 +54,23 @@ fn all_instances_moved_at_once_find_each_other() {
 }
 
 #[test]
+fn instance_whose_ring_replica_lags_registers_its_address_once() {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId::RING)[0];
+    let (moved, address) = ((leader + 1) % 3, world.nodes[leader].config.address.clone());
+    restart_at_new_addresses(&mut world, &[(moved, "b:1")], &[&address]);
+    world.nodes[moved].drops_raft =
+        |group, message| group == GroupId::RING && message.entry_bytes() > 0;
+    let applied =
+        |world: &World| world.state(leader, |s| s.replicas.ring.as_ref().unwrap().applied);
+    world.run(Duration::from_secs(3));
+    assert!(addresses_in_ring(&world, leader).contains(&"b:1".to_owned()));
+    let before = applied(&world);
+    world.run(Duration::from_secs(2));
+    assert_eq!(applied(&world), before);
+}
+
+#[test]
 fn two_of_three_moved_at_once_find_each_other_and_the_third() {
     for peers in [&["b:1", "c:1"][..], &["i1:3301"]] {
         let mut world = three_instances();

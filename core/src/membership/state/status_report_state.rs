@@ -18,6 +18,8 @@ pub struct ReportState {
     /// The ring log index at which the ring's record of this instance (addresses, failure domain
     /// and version) was last found to be up to date.
     pub(in crate::membership) registered_at: LogIndex,
+    /// The index of the latest update of this instance's record that the ring has accepted.
+    pub(in crate::membership) update_index: LogIndex,
     /// Whether the wall clock disagreed with the cluster's time at the last report.
     is_clock_wrong: bool,
 }
