@@ -235,9 +235,7 @@ impl Servers {
                 Ok(Reply { error: Some(error), .. }) => {
                     format!("{} {}", error.sqlstate, error.message)
                 }
-                Ok(reply) if expected.error.is_some() && reply.to_string().ends_with(" 0") => {
-                    "success without rows".to_owned()
-                }
+                Ok(reply) if reply.to_string().ends_with(" 0") => "success without rows".to_owned(),
                 Ok(_) => format!("success ({})", difference.aspect),
                 Err(problem) => format!("no reply: {problem}"),
             };

@@ -98,6 +98,7 @@ kinds! {
     CopyTo "copy-to" Query Anywhere 3 Safe " to stdout";
     Cursor "cursor" Query InBlock 8 Safe "fetch forward ";
     HeldCursor "held-cursor" Query Alone 2 Safe " with hold ";
+    DerivedTable "derived-table" Query Anywhere 8 Safe ") as derived (";
     UnorderedLimit "unordered-limit" Query Anywhere 6 Safe "select count(*) from (";
     FailingExpression "failing-expression" Query Anywhere 5 Risky "100 / ";
     RoutineQuery "routine-query" Query Anywhere 6 Safe "total(";

@@ -166,6 +166,19 @@ select count(*) from $TABLE as x
 --: unordered-limit
 select x.$INTEGER from $TABLE as x where [[true;;$CONDITION]] order by 1 [[;;desc]] limit $NUMBER
 
+-- The outer query uses only some columns, and has a condition that may or may not be pushed down.
+--: derived-table
+select [[a;;b;;a, c;;count(*), sum(c)]] from ([[select x.id % 4, x.$INTEGER,
+    count(*) over (partition by [[x.$INTEGER;;x.id % 4]]) from $TABLE as x;;
+    select x.id % 4, x.$INTEGER, 1 from $TABLE as x [[except;;intersect;;union]] [[all;;]]
+    select y.id % 3, y.id % 5, 1 from $OTHER as y;;select x.id % 2, count(distinct x.id),
+    [[count;;sum]](distinct x.$INTEGER) from $TABLE as x group by 1]]) as derived (a, b, c)
+    where [[true;;a < b;;a = $NUMBER % 4;;b <= c;;a > 0 or b is null]]
+
+--: derived-table
+select * from (select count(distinct x.id), [[count;;sum]]([[distinct;;]] x.$INTEGER % 3)
+    from $TABLE as x where [[true;;$CONDITION]]) as derived (a, b)
+
 --: failing-expression
 select [[id, case when id <> $NUMBER then share end from;;share from]]
     (select x.id, case when x.id <> $NUMBER then 100 / (x.id - $NUMBER) end as share
@@ -209,6 +222,15 @@ close lazy
 --: failing-write
 [[update $TABLE as x set $COLUMN = $VALUE;;delete from $TABLE as x]] where $KEY
     returning 100 / (x.id - $NUMBER)
+
+-- Only the last row is invalid, which a large table reaches after its first batch.
+--: failing-write
+update $TABLE as x set $INTEGER = case x.id when (select max(id) from $TABLE) then 47
+    else x.$INTEGER end
+
+--: failing-write
+insert into $TABLE (id) select g from generate_series(-150, [[-60;;-130]]) as g
+    union all select [[min;;max]](id) from $TABLE
 
 --: insert-select
 insert into $TABLE ($COLUMNS) select [[x.id % 24 + 24;;x.id + 1]]$REST from $TABLE as x where $KEY
