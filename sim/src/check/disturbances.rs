@@ -65,7 +65,7 @@ pub enum Gauge {
     RingLease,
     /// 1 if the instance's replica of the ring lists the given host as online, and otherwise 0.
     Online(u16),
-    /// The time at which a link to the instance last failed.
+    /// The time at which a link to the instance last failed, or it learned of a peer's restart.
     LinkFailure,
     /// A counter of the times that its replica has frozen, thawed, lost or gained a bucket.
     Buckets,
@@ -203,10 +203,12 @@ impl Disturbances {
 
     /// Records that `host` receives `body` at `now_ns`, which ends a call if it is a final reply.
     pub fn record_arrival(&mut self, now_ns: u64, host: u16, body: &Body) {
-        if let Body::Response(response) = body
-            && !matches!(response.kind, ResponseKind::StillRunning | ResponseKind::WrongBootId(_))
-        {
-            self.responses.entry((host, response.id)).or_insert(now_ns);
+        let Body::Response(response) = body else { return };
+        match response.kind {
+            ResponseKind::StillRunning => {}
+            // The caller learns of a restart, and gives up its other calls to the old process.
+            ResponseKind::WrongBootId(_) => self.set(now_ns, host, Gauge::LinkFailure, now_ns),
+            _ => _ = self.responses.entry((host, response.id)).or_insert(now_ns),
         }
     }
 

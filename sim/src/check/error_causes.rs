@@ -74,6 +74,8 @@ pub const NO_LEADER: &str = "could not reach a leader of replica set ";
 /// The message for a transaction whose ID was taken for abandoned, and the table of such IDs.
 const ABANDONED_ID: &str = "the transaction's ID has been marked as finished";
 const ID_TABLE: &str = "of relation \"transaction_ids\"";
+/// The message for a statement that has waited in vain for the end of a handover.
+const FROZEN: &str = "the rows are moving";
 /// The message for a statement whose row versions are gone.
 const TOO_OLD: &str = "snapshot too old";
 /// The end of a conflict that names neither the row nor its writer.
@@ -459,7 +461,12 @@ impl ErrorCauses {
             _ if error.starts_with(CANCELED) => {
                 return self.is_canceled(request, faults).then_some(Waiver::Interruption);
             }
-            "08007" if !may_commit(request) || self.is_read_only(request) => false,
+            // A fatal error also ends the requests after the commit in its pipeline.
+            "08007" if !may_commit(request) || self.is_read_only(request) => {
+                let ended = |own: &RequestRecord| (own.client, own.until_ns, own.error.clone());
+                let is_commit = |own: &RequestRecord| may_commit(own) && !self.is_read_only(own);
+                self.requests.iter().any(|own| ended(own) == ended(request) && is_commit(own))
+            }
             // An instance refuses logins as soon as it is told to stop, while it may still lead.
             "57P03" if error.ends_with(SHUTTING_DOWN) => {
                 let touched_ns = self.disturbances.touched_until(&[request.node], during.until_ns);
@@ -483,7 +490,10 @@ impl ErrorCauses {
                 return Some(Waiver::ResourceLimit);
             }
             "53200" if matches!(self.tight_limit, None | Some(TightLimit::Rows)) => {
-                let free = self.disturbances.least(Gauge::FreeMemory, &participants, during);
+                // A leader keeps to another replica's limit until it learns of a higher one.
+                let lag_ns = if is_disturbed { self.notice_ns } else { 0 };
+                let lately = Period { from_ns: during.from_ns.saturating_sub(lag_ns), ..during };
+                let free = self.disturbances.least(Gauge::FreeMemory, &participants, lately);
                 let is_short = free.is_some_and(|free| free <= requested_bytes(error));
                 return is_short.then_some(Waiver::ResourceLimit);
             }
@@ -630,12 +640,20 @@ impl ErrorCauses {
         let stale_ns = if self.has_follower_reads { self.notice_ns } else { 0 };
         during.from_ns = during.from_ns.saturating_sub(stale_ns);
         if !self.disturbances.has_changed(Gauge::Buckets, participants, during) {
-            None
+            // A fault can keep a bucket frozen for as long as a statement waits for it.
+            let is_frozen = request.error.as_ref().is_some_and(|error| error.contains(FROZEN));
+            let has_waited = self.has_waited(request, |timeouts| timeouts.leader_wait_ms);
+            (is_frozen && has_waited).then_some(Waiver::Timeout)
         } else if self.has_impatient_moves {
             Some(Waiver::Migration)
         } else if self.disturbances.least(Gauge::FreeMemory, participants, during) == Some(0) {
             // A source that is short of memory waits only briefly.
             Some(Waiver::ResourceLimit)
+        } else if self.buggify
+            && self.disturbances.has_changed(Gauge::Revocations, participants, during)
+        {
+            // A source does not wait for a transaction that it has aborted for its old snapshot.
+            Some(Waiver::SnapshotTooOld)
         } else {
             self.is_disturbed(request, "40001", participants).then_some(Waiver::Fault)
         }

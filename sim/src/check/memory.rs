@@ -10,8 +10,9 @@ const TURN_BYTES_MAX: u64 = 32 << 20;
 /// The bytes by which a tiny budget may be exceeded, because it cannot refuse the buffers of
 /// connections or the first megabyte of a superuser.
 const UNREFUSED_BYTES: u64 = 4 << 20;
-/// The bytes by which the tables may grow in the rest of the turn that has loaded their snapshot.
-const AFTER_LOAD_BYTES: u64 = 4 << 10;
+/// The bytes by which a full replica may exceed its limit through the entries that it still applies
+/// because they add no rows, such as a new table or the decision of a large transaction.
+const BOOKKEEPING_BYTES: u64 = 16 << 10;
 
 /// Checks the `memory` of `host` after a turn in which its heap has grown by `growth` bytes.
 /// `counted` returns all the bytes that the instance accounts for.
@@ -45,13 +46,13 @@ pub fn check_rows(host: u16, before: MemoryView, after: MemoryView) -> Result<()
     let was_full = before.row_bytes > after.limit && !before.is_flushing;
     let has_grown = was_full && after.row_bytes > before.row_bytes;
     let has_loaded = after.has_only_snapshot && !before.has_only_snapshot;
-    let has_crossed =
-        before.row_bytes <= after.limit && after.row_bytes > after.limit + AFTER_LOAD_BYTES;
-    if has_grown || has_loaded && has_crossed {
+    let is_beyond = after.row_bytes > after.limit + BOOKKEEPING_BYTES;
+    if is_beyond && (has_grown || has_loaded && before.row_bytes <= after.limit) {
         let MemoryView { row_bytes, limit, .. } = after;
         return Err(format!(
-            "the rows of n{} have grown to {row_bytes} of {limit} bytes",
-            host + 1
+            "the rows of n{} have grown from {} to {row_bytes} of {limit} bytes",
+            host + 1,
+            before.row_bytes
         ));
     }
     Ok(())

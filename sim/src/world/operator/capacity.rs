@@ -120,11 +120,10 @@ impl World<'_> {
     pub(super) fn check_log_memory(&mut self) {
         let Some(log) = self.plan.limits.get(&Limit::LogBeforeSnapshotBytes) else { return };
         let excess = self.hosts.iter().find_map(|host| {
-            let (MemoryView { session_bytes, row_bytes, limit, .. }, counted) = host.memory();
+            let (MemoryView { session_bytes, limit, .. }, counted) = host.memory();
             let (name, bytes) = (&host.config.name, counted - session_bytes);
-            // Retained row versions can fill a follower after it has accepted its backlog.
-            let allowed = if row_bytes >= limit { BACKLOG_BYTES } else { log + UNSYNCED_BYTES };
-            (bytes > limit + allowed)
+            // A backlog stays in memory until a snapshot covers it, also after it has been applied.
+            (bytes > limit + BACKLOG_BYTES.max(log + UNSYNCED_BYTES))
                 .then(|| format!("the rows and logs of {name} take {bytes} of {limit} bytes"))
         });
         if let Some(message) = excess {

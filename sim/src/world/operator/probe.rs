@@ -42,7 +42,8 @@ const PASSING_ALERTS: [Cause; 8] = [
     ("in-doubt", FaultKind::may_cause_errors),
     ("disk space", |kind| kind == FaultKind::DiskFull),
     (FULL_REPLICA, |kind| kind == FaultKind::ProcessLowMemory),
-    ("the clock of instance", is_clock_fault),
+    // A constant delay of all reports is indistinguishable from a clock that is behind.
+    ("the clock of instance", |kind| is_clock_fault(kind) || kind == FaultKind::NetDelay),
 ];
 /// The alerts that can outlast their cause.
 const LASTING_ALERTS: [Cause; 4] = [
@@ -198,9 +199,12 @@ impl World<'_> {
         let elapsed_ms = (self.now_ns - self.chaos_start_ns) / 1_000_000;
         // After a restart, a replica with ballast counts as full until it knows the others' limits.
         let follows_restart = self.plan.has(Feature::Ballast) && alert.contains(FULL_REPLICA);
+        // A duplicate of a report from before an election hides its winner until the next report.
+        let follows_transfer = self.plan.has(Feature::Controls) && alert.contains("has no leader");
         let is_cause = |kind: FaultKind| {
             can_cause(kind)
                 || follows_restart && kind.may_cause_errors()
+                || follows_transfer && kind == FaultKind::NetDuplicate
                 || kind.area() == FaultArea::Protocol && can_cause(FaultKind::ProcessKill)
         };
         // The initial instances of a cluster report what is still missing.
