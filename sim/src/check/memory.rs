@@ -10,9 +10,10 @@ const TURN_BYTES_MAX: u64 = 32 << 20;
 /// The bytes by which a tiny budget may be exceeded, because it cannot refuse the buffers of
 /// connections or the first megabyte of a superuser.
 const UNREFUSED_BYTES: u64 = 4 << 20;
-/// The bytes by which a full replica may exceed its limit through the entries that it still applies
-/// because they add no rows, such as a new table or the decision of a large transaction.
-const BOOKKEEPING_BYTES: u64 = 16 << 10;
+/// A full replica still applies the entries that add no rows. It may exceed its limit by the size
+/// of a new table, and by the limit divided by this number for the decision of a large transaction.
+const BOOKKEEPING_DIVISOR: u64 = 100;
+const TABLE_BYTES: u64 = 640;
 
 /// Checks the `memory` of `host` after a turn in which its heap has grown by `growth` bytes.
 /// `counted` returns all the bytes that the instance accounts for.
@@ -46,7 +47,7 @@ pub fn check_rows(host: u16, before: MemoryView, after: MemoryView) -> Result<()
     let was_full = before.row_bytes > after.limit && !before.is_flushing;
     let has_grown = was_full && after.row_bytes > before.row_bytes;
     let has_loaded = after.has_only_snapshot && !before.has_only_snapshot;
-    let is_beyond = after.row_bytes > after.limit + BOOKKEEPING_BYTES;
+    let is_beyond = after.row_bytes > after.limit + after.limit / BOOKKEEPING_DIVISOR + TABLE_BYTES;
     if is_beyond && (has_grown || has_loaded && before.row_bytes <= after.limit) {
         let MemoryView { row_bytes, limit, .. } = after;
         return Err(format!(
