@@ -216,6 +216,21 @@ impl DefinitionReads {
         self.valid_at == Some(earlier.version)
             || self.results().all(|(key, found)| key.resolve(earlier).is_preserved_by(found))
     }
+
+    /// Returns whether a view, policy or function among the results may have been replaced between
+    /// the catalogs `earlier` and `later`, even if by an equal one.
+    pub fn may_be_replaced(&self, earlier: &Catalog, later: &Catalog) -> bool {
+        let is_replaced = |key: &DefinitionKey| match (key.resolve(earlier), key.resolve(later)) {
+            (Definition::Relation(old), Definition::Relation(new)) => {
+                (old.view().is_some() || old.security.is_enabled) && old.version != new.version
+            }
+            (Definition::Overloads(old), Definition::Overloads(new)) => {
+                !old.iter().map(Arc::as_ptr).eq(new.iter().map(Arc::as_ptr))
+            }
+            (old, new) => !old.is_preserved_by(&new),
+        };
+        self.results().any(|(key, _)| is_replaced(key))
+    }
 }
 
 /// The definitions that a serializable transaction has used.
@@ -229,12 +244,21 @@ pub struct TransactionDefinitions {
     /// The committed catalog at the start of the last statement that could still advance the
     /// snapshot. It replaces `snapshot` if that statement fixes the snapshot.
     pub before_statement: Arc<Catalog>,
+    /// The committed catalog at the end of the statement that has fixed the snapshot, if it changed
+    /// during that statement. The rows of the snapshot can belong to any version in between.
+    pub after_statement: Option<Arc<Catalog>>,
 }
 
 impl TransactionDefinitions {
     /// Creates the state of a transaction that has read nothing before `catalog` was committed.
     pub fn new(catalog: Arc<Catalog>) -> TransactionDefinitions {
         let (reads, snapshot) = (DefinitionReads::default(), catalog.clone());
-        TransactionDefinitions { reads, snapshot, is_fixed: false, before_statement: catalog }
+        TransactionDefinitions {
+            reads,
+            snapshot,
+            is_fixed: false,
+            before_statement: catalog,
+            after_statement: None,
+        }
     }
 }

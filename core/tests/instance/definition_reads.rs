@@ -271,3 +271,19 @@ fn a_catalog_version_that_the_ring_has_lost_is_not_waited_for() {
     instance.borrow_mut().replicas.catalog_clock.observe(basalt_base::CatalogVersion(1 << 40));
     cluster.run("c: select from h => SELECT 0\n a: insert into h values (1, 1) => INSERT 0 1");
 }
+
+#[test]
+fn view_that_is_changed_back_while_the_snapshot_is_taken_conflicts() {
+    const CONN: ConnId = ConnId(1);
+    let mut world = crate::world::replica_sets(2);
+    let replace = |n: u32| format!("create or replace view setting as select {n} as n");
+    world.expect(0, CONN, &[(&*replace(1), "CREATE VIEW"), ("begin read only", "BEGIN")]);
+    world.nodes[0].delay_requests_to = Some(1);
+    world.query(0, CONN, "select 'total', sum(balance) from account");
+    world.run(Duration::from_millis(5));
+    world.expect(1, CONN, &[(&*replace(2), "CREATE VIEW"), (&*replace(1), "CREATE VIEW")]);
+    world.deliver_delayed();
+    world.run(Duration::from_millis(200));
+    assert!(world.received(0, CONN, "total100000"), "{:?}", world.response(0, CONN));
+    world.expect(0, CONN, &[("select n from setting", "40001")]);
+}

@@ -161,9 +161,15 @@ pub fn read_definitions(
         }
         if has_fixed_snapshot(transaction) {
             (known.snapshot, known.is_fixed) = (known.before_statement.clone(), true);
+            known.after_statement = (current.version != known.snapshot.version).then_some(current);
         }
     }
-    if known.is_fixed && !reads.held_in(&known.snapshot) {
+    // A definition that was changed and changed back is equal in both catalogs, but not in between.
+    let is_replaced = |after: &_| reads.may_be_replaced(&known.snapshot, after);
+    if known.is_fixed
+        && (!reads.held_in(&known.snapshot)
+            || known.after_statement.as_deref().is_some_and(is_replaced))
+    {
         return Err(concurrent_change());
     }
     known.reads.absorb(reads);
