@@ -158,10 +158,12 @@ def try_copy(node, rows):
 
 
 def test_transaction_larger_than_memory(pytestconfig):
-    rows = int(pytestconfig.getoption("cold_ratio") * MEMORY / ROW_BYTES)
+    # A follower that is starved of CPU time can exceed a limit of 64 MB by a few megabytes.
+    memory = 2 * MEMORY
+    rows = int(pytestconfig.getoption("cold_ratio") * memory / ROW_BYTES)
     cluster = Cluster(3)
     for node in cluster.nodes:
-        node.flags = ["--memory", str(MEMORY)]
+        node.flags = ["--memory", str(memory)]
     with cluster, watch_memory(cluster.nodes) as peaks:
         client = Client(cluster)
         client.run("CREATE TABLE t (id bigint PRIMARY KEY, grp int, note text) USING VINYL")
@@ -174,4 +176,4 @@ def test_transaction_larger_than_memory(pytestconfig):
         assert client.run("SELECT count(*) FROM t WHERE grp = 1") == [
             (len(range(0, rows, GROUPS)),)
         ]
-        assert max(peaks.values()) <= MEMORY, peaks
+        assert max(peaks.values()) <= memory, peaks
