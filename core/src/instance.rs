@@ -45,7 +45,8 @@ use crate::replication::snapshot::{install, send};
 use crate::replication::{log_compaction, memory_limits};
 use crate::state::{InstanceHandle, State};
 use crate::transport::relay_state::Interest;
-use crate::txn::commit::{self, in_doubt};
+use crate::txn::commit::in_doubt;
+use crate::txn::liveness;
 use crate::txn::locks::deadlocks;
 
 /// The interval at which a WAL write is retried on a full disk.
@@ -278,7 +279,7 @@ impl Instance {
     #[inline(never)]
     fn run_housekeeping(&self) {
         self.state.borrow_mut().run_maintenance();
-        commit::advance(&self.state);
+        liveness::advance(&self.state);
         in_doubt::advance(&self.state);
         crate::ddl::decision::advance(&self.state);
         deadlocks::advance(&self.state);

@@ -264,6 +264,12 @@ impl Instance {
         self.current.state == InstanceState::Online
     }
 
+    /// Returns whether the instance is Online, or has responded and is catching up to become so. It
+    /// accepts clients in both cases.
+    pub fn is_running(&self) -> bool {
+        self.is_online() || self.target.state == InstanceState::Online
+    }
+
     /// Returns whether the instance has ever been Online, which implies that it had a full copy of
     /// its replica set's rows.
     pub fn has_been_online(&self) -> bool {

@@ -13,11 +13,10 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, outcome_unknown};
-use crate::message::{RequestKind, ResponseKind};
+use crate::message::ResponseKind;
 use crate::replicas::ring_replica::ProposalOutcome;
-use crate::rpc::client;
 use crate::state::{InstanceHandle, State};
-use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::liveness::probe;
 use crate::wait;
 
 /// The interval between checks for abandoned drafts, and the timeout of each probe.
@@ -221,26 +220,6 @@ async fn clean_up(instance: InstanceHandle, term: Term, cleanup: Cleanup) {
     if let Some(decisions) = instance.borrow_mut().decisions.get_mut(term) {
         (decisions.is_cleaning_up, decisions.unresponsive) =
             (false, unresponsive.into_iter().collect());
-    }
-}
-
-/// Returns whether the session of `transaction` still has it open, or `None` if its instance does
-/// not respond by `deadline`.
-async fn probe(
-    instance: &InstanceHandle,
-    transaction: TransactionId,
-    deadline: Mono,
-) -> Option<bool> {
-    if transaction.instance == instance.borrow().env.instance_id() {
-        return Some(instance.borrow().transactions.is_open(transaction));
-    }
-    let request = RequestKind::IsOpen { transaction };
-    match client::call_instance(instance, transaction.instance, GroupId::RING, request, deadline)
-        .await
-    {
-        RpcOutcome::Response(ResponseKind::Done) => Some(true),
-        RpcOutcome::Response(ResponseKind::Failed(_)) => Some(false),
-        _ => None,
     }
 }
 

@@ -34,6 +34,7 @@ use crate::state::{InstanceHandle, State};
 use crate::transport::held_responses::HeldResponse;
 use crate::txn::commit::forwarded_write::reject_outdated_write;
 use crate::txn::commit::{self, forwarded_write};
+use crate::txn::liveness;
 use crate::txn::reads::follower_read_index;
 use crate::wait::{boxed, with_timeout};
 
@@ -117,7 +118,9 @@ pub async fn dispatch(
             instance.borrow_mut().transactions.close(transaction);
             ResponseKind::Done
         }
-        RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
+        RequestKind::IsOpen { transaction } => {
+            liveness::handle_probe(&instance.borrow(), transaction)
+        }
         RequestKind::HeldTransactionIds { database, ids } => {
             let held = instance.borrow().routines.held_among(database, ids);
             ResponseKind::Payload(basalt_base::format::encode(&held))

@@ -176,8 +176,8 @@ impl FeedState {
         if id.instance == env.instance_id() {
             return !self.is_lease_held(id);
         }
-        let is_online = ring.instances.get(&id.instance).is_some_and(|issuer| issuer.is_online());
-        !is_online && replicas.ring_leader_term().is_some()
+        let is_running = ring.instances.get(&id.instance).is_some_and(|issuer| issuer.is_running());
+        !is_running && replicas.ring_leader_term().is_some()
     }
 }
 

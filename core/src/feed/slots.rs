@@ -16,14 +16,14 @@ use super::position::{Position, group_end};
 use super::state::{FeedState, Lease};
 use crate::env::Env;
 use crate::errors::{no_leader, starting};
-use crate::message::{RequestKind, ResponseKind, ShardRequest};
+use crate::message::{ResponseKind, ShardRequest};
 use crate::readiness;
-use crate::rpc::client::{call_instance, call_shard};
+use crate::rpc::client::call_shard;
 use crate::rpc::propose::propose;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::commit;
 use crate::txn::snapshots::global_snapshot;
+use crate::txn::{commit, liveness};
 use crate::wait::{self, unless_interrupted};
 
 /// How long the instance of a slot's reader has to confirm that it is still reading.
@@ -357,15 +357,8 @@ impl SlotClient<'_> {
 
     /// Returns whether the instance that has issued `lease` confirms that it is still held.
     async fn is_held(self, lease: SlotLease) -> bool {
-        let (instance, transaction) = (self.instance, lease.id);
-        if transaction.instance == instance.borrow().env.instance_id() {
-            return instance.borrow().feed.is_lease_held(transaction);
-        }
-        let deadline = instance.borrow().env.now.mono + PROBE_TIMEOUT;
-        let request = RequestKind::IsOpen { transaction };
-        let outcome =
-            call_instance(instance, transaction.instance, GroupId::RING, request, deadline);
-        matches!(outcome.await, RpcOutcome::Response(ResponseKind::Done))
+        let deadline = self.instance.borrow().env.now.mono + PROBE_TIMEOUT;
+        liveness::probe(self.instance, lease.id, deadline).await == Some(true)
     }
 
     /// Applies `entry` in the ring. All slot entries are idempotent, so it is repeated if its

@@ -221,7 +221,7 @@ impl NotificationDelivery {
         }
         let notifiers = &ring.state.notifiers;
         let is_lost = |id: &&InstanceId| {
-            notifiers.contains_key(id) && instances.get(id).is_some_and(|peer| !peer.is_online())
+            notifiers.contains_key(id) && instances.get(id).is_some_and(|peer| !peer.is_running())
         };
         self.offline_notifiers.retain(|id, _| is_lost(&id));
         for id in notifiers.keys().filter(is_lost).filter(|id| **id != own_id) {

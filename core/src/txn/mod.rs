@@ -9,6 +9,7 @@
 //! | [`remote`] | the reads and writes of a distributed statement |
 //! | [`reads`] | the freshness of reads, also on [followers](crate::follower) |
 //! | [`open_transactions`], [`history`] | the transactions that a leader holds, and their log entries |
+//! | [`liveness`] | the probes that find abandoned transactions |
 //!
 //! State that is valid for one leader term lives in [`leader`](crate::replicas::leader) and is
 //! dropped when the term ends. [`basalt_shard::transactions`] implements concurrency control within
@@ -31,6 +32,7 @@
 
 pub mod commit;
 pub mod history;
+pub mod liveness;
 pub mod locks;
 pub(crate) mod message;
 pub mod open_transactions;

@@ -187,9 +187,8 @@ impl State {
         self.transactions.close_if(|transaction| transaction.instance == id);
     }
 
-    /// Aborts the transactions that cannot finish, because they belong to an earlier term or to an
-    /// offline or disconnected instance, and those whose snapshots retain too many old row
-    /// versions.
+    /// Aborts the transactions that cannot finish, because they belong to an earlier term or to a
+    /// disconnected instance, and those whose snapshots retain too many old row versions.
     pub fn expire_transactions(&mut self) {
         let now = self.env.now.mono;
         self.transactions.drop_old_pins(now);
@@ -208,12 +207,6 @@ impl State {
         if let Some(shard) = &self.replicas.shard {
             self.transactions.abort_oldest_if_lagging(shard, garbage_bytes_max);
         }
-        let own_id = self.env.instance_id();
-        let Some(ring) = &self.replicas.ring else { return };
-        let instances = &ring.state.instances;
-        self.transactions.close_if(|id| {
-            id.instance != own_id && !instances.get(&id.instance).is_some_and(|i| i.is_online())
-        });
     }
 
     /// Validates and commits a single-participant transaction. Returns the result and the log index

@@ -78,6 +78,69 @@ fn instance_registers_new_failure_domain() {
     }
 }
 
+/// Returns a cluster with the table `t`, the leader of its replica set, and a restarted instance
+/// that accepts clients but is not online, because it does not receive the rows.
+fn cluster_with_lagging_instance() -> (World, usize, usize) {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId(1))[0];
+    let lagging = (1..3).find(|at| *at != leader && world.leaders(GroupId::RING) != [*at]).unwrap();
+    world.connect(leader, CONN);
+    let setup = [
+        ("alter system set governor_catch_up_lag_max = 0", "ALTER SYSTEM"),
+        ("create table t (id int primary key)", "CREATE TABLE"),
+    ];
+    world.expect(leader, CONN, &setup);
+    world.kill(lagging);
+    world.run(Duration::from_secs(15));
+    world.expect(leader, CONN, &[("insert into t values (1)", "INSERT 0 1")]);
+    world.nodes[lagging].drops_raft = |group, m| group == GroupId(1) && m.entry_bytes() > 0;
+    world.start(lagging);
+    world.run(Duration::from_secs(2));
+    assert!(!ring_record(&world, lagging).is_online());
+    world.connect(lagging, CONN);
+    (world, leader, lagging)
+}
+
+#[test]
+fn transaction_commits_through_an_instance_that_is_catching_up() {
+    let (mut world, _, lagging) = cluster_with_lagging_instance();
+    world.expect(lagging, CONN, &[("begin; insert into t values (2)", "INSERT 0 1")]);
+    world.run(Duration::from_secs(8));
+    world.expect(lagging, CONN, &[("commit", "COMMIT"), ("select sum(id) from t", "3")]);
+    assert!(!ring_record(&world, lagging).is_online());
+}
+
+#[test]
+fn transaction_of_an_offline_instance_is_aborted_once_it_stops_responding() {
+    let (mut world, leader, lagging) = cluster_with_lagging_instance();
+    world.expect(lagging, CONN, &[("begin; insert into t values (2)", "INSERT 0 1")]);
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.state(leader, |s| s.transactions.count()), 1);
+    world.nodes[lagging].unreachable = vec![0, 1, 2];
+    world.run(Duration::from_secs(2));
+    assert_eq!(world.state(leader, |s| s.transactions.count()), 0);
+}
+
+#[test]
+fn temporary_slot_outlasts_the_catch_up_of_its_instance() {
+    let (mut world, leader, lagging) = cluster_with_lagging_instance();
+    let create = "select pg_create_logical_replication_slot('s', 'test_decoding', true)";
+    world.expect(lagging, CONN, &[(create, "(s,")]);
+    world.run(Duration::from_secs(8));
+    let count = "select 'slots: ' || count(*) from pg_replication_slots";
+    world.expect(leader, CONN, &[(count, "slots: 1")]);
+}
+
+#[test]
+fn notify_on_an_instance_that_is_catching_up_terminates_no_listener() {
+    let (mut world, leader, lagging) = cluster_with_lagging_instance();
+    world.expect(leader, CONN, &[("listen jobs", "LISTEN")]);
+    world.expect(lagging, CONN, &[("notify jobs, 'wake up'", "NOTIFY")]);
+    world.run(Duration::from_secs(8));
+    assert!(world.received(leader, CONN, "wake up"));
+    assert!(!world.received(leader, CONN, "57P01"));
+}
+
 #[test]
 fn new_ring_leader_does_not_mark_offline_instance_online() {
     let mut world = three_instances();

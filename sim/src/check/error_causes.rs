@@ -534,14 +534,13 @@ impl ErrorCauses {
     /// conflict with another client, or `None` if there is no evidence for such a cause.
     fn cause_of_abort(&self, request: &RequestRecord, participants: &[u16]) -> Option<Waiver> {
         let (log, during) = (&self.disturbances, request_period(request));
-        // Leaders abort the transactions of an instance that is offline, or whose link has been
-        // down for two election timeouts. A follower loses its snapshots while it catches up.
+        // Leaders abort the transactions of an instance that does not respond, or whose link has
+        // been down for two election timeouts. A follower loses its snapshots while it catches up.
         let lately =
             Period { from_ns: during.from_ns.saturating_sub(2 * self.election_ns), ..during };
         let may_use_follower =
             self.has_follower_reads && request.op.map_or(self.is_read_only(request), Op::is_read);
         let is_cut_off = self.is_cut_off(participants, during)
-            || self.is_offline(request.node, participants, during)
             || may_use_follower
                 && participants.iter().any(|host| self.is_unavailable(*host, &[], during))
             || log.has_changed(Gauge::LinkFailure, &[request.node], lately);

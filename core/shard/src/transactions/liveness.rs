@@ -13,27 +13,33 @@ const SNAPSHOT_LAG_MAX: usize = 1_000_000;
 /// Replaces [`SNAPSHOT_LAG_MAX`] when memory is short, unless the rows are large.
 const SNAPSHOT_LAG_LOW_MEMORY_MAX: u64 = 10_000;
 
-/// The idle time after which the leader asks whether a transaction that blocks others is still
-/// open. Replaces the longer [`IDLE_PROBE_INTERVAL`].
-const BLOCKER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The idle time after which the leader asks whether a transaction is still open, if it blocks
+/// others or its instance may have failed. Replaces the longer [`IDLE_PROBE_INTERVAL`].
+const URGENT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of unanswered liveness probes after which a transaction is considered abandoned.
 const UNANSWERED_MAX: u32 = 2;
 
 impl Transactions {
     /// Returns the idle transactions that are due for a liveness probe at `now`, and restarts their
-    /// idle timers. Transactions started by this instance, `local`, are never probed.
-    pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
+    /// idle timers. Transactions started by this instance, `local`, are never probed. `is_suspect`
+    /// selects the instances that may have failed.
+    pub fn due_for_probe(
+        &mut self,
+        local: InstanceId,
+        now: Mono,
+        is_suspect: impl Fn(InstanceId) -> bool,
+    ) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
         // The wait-for graph is expensive to build, and only silent transactions need it.
-        let others = others.filter(|(_, open)| open.last_contact + BLOCKER_PROBE_INTERVAL <= now);
+        let others = others.filter(|(_, open)| open.last_contact + URGENT_PROBE_INTERVAL <= now);
         let blocking = std::cell::LazyCell::new(|| {
             let mut blocking = self.locks.blocking();
             blocking.extend(self.table_locks.blocking());
             blocking
         });
-        let interval =
-            |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
+        let is_urgent = |id: &TransactionId| is_suspect(id.instance) || blocking.contains(id);
+        let interval = |id| if is_urgent(id) { URGENT_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
         let silent = others.filter(|(id, open)| open.last_contact + interval(id) <= now);
         silent.map(|(id, open)| (open.last_contact = now, *id).1).collect()
     }

@@ -23,8 +23,6 @@ pub mod outcomes;
 pub mod participant;
 pub mod unsent_writes;
 
-use std::time::Duration;
-
 use basalt_base::{
     CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId,
     TransactionProgress,
@@ -51,9 +49,6 @@ use crate::transport::held_responses::{EntryRole, HeldResponse};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::state::WaitReason;
 use crate::wait::{self, unless_interrupted};
-
-/// The timeout for a session's instance to confirm that a transaction is still open.
-const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the result of a successful `COMMIT`.
 pub fn committed() -> SqlResult<CommandCompletion> {
@@ -363,59 +358,6 @@ pub async fn roll_back_in_slices(instance: &InstanceHandle, progress: Transactio
 pub fn try_roll_back(state: &mut State, progress: TransactionProgress) -> bool {
     !state.transactions.has_unfinished_rollback(progress.id)
         && !state.transactions.roll_back_slice(progress)
-}
-
-/// Checks, as part of housekeeping, whether idle transactions of other instances' sessions are
-/// still open.
-pub fn advance(instance: &InstanceHandle) {
-    let (idle, spawner) = {
-        let state = &mut *instance.borrow_mut();
-        let id = state.env.instance_id();
-        (state.transactions.due_for_probe(id, state.env.now.mono), state.env.spawner.clone())
-    };
-    for transaction in idle {
-        spawner.spawn(check_liveness(instance.clone(), transaction));
-    }
-}
-
-async fn check_liveness(instance: InstanceHandle, transaction: TransactionId) {
-    let (group, deadline) = {
-        let state = instance.borrow();
-        (state.replicas.own_group(), state.env.now.mono + LIVENESS_TIMEOUT)
-    };
-    let request = RequestKind::IsOpen { transaction };
-    let outcome =
-        client::call_instance(&instance, transaction.instance, group, request, deadline).await;
-    let transactions = &mut instance.borrow_mut().transactions;
-    match outcome {
-        RpcOutcome::Response(ResponseKind::Failed(_)) => {
-            basalt_runtime::sometimes!("transaction: end notification was lost");
-            transactions.close(transaction);
-        }
-        RpcOutcome::Response(_) => transactions.confirm_alive(transaction),
-        _ if transactions.is_blocking(transaction) => {
-            basalt_runtime::sometimes!(
-                "transaction: blocker aborted as its instance is unresponsive"
-            );
-            transactions.close(transaction);
-        }
-        _ if transactions.record_failed_probe(transaction) => {
-            basalt_runtime::sometimes!("transaction: abandoned by its instance");
-            transactions.close(transaction);
-        }
-        _ => {}
-    }
-}
-
-/// Responds with `Done` if a transaction or slot lease of a local session is still open, and with
-/// an error otherwise.
-pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> ResponseKind {
-    let state = instance.borrow();
-    if state.transactions.is_open(transaction) || state.feed.is_lease_held(transaction) {
-        return ResponseKind::Done;
-    }
-    let message = "the transaction has ended";
-    ResponseKind::Failed(SqlError::new(SqlState::NoActiveSqlTransaction, message))
 }
 
 /// A request to commit a transaction whose only participant is this replica set.
