@@ -594,6 +594,17 @@ impl Transactions {
         TransactionId { instance, number: self.next }
     }
 
+    /// Skips transaction ids until the next one that `instance` allocates satisfies `is_wanted`.
+    pub fn skip_ids_until(
+        &mut self,
+        instance: InstanceId,
+        is_wanted: impl Fn(&TransactionId) -> bool,
+    ) {
+        while !is_wanted(&TransactionId { instance, number: self.next + 1 }) {
+            self.next += 1;
+        }
+    }
+
     /// Allocates the id of a multi-statement transaction for a local client. It counts as open
     /// until [`Transactions::ended`]. `instance` is the local instance.
     pub fn begin(&mut self, instance: InstanceId) -> TransactionId {

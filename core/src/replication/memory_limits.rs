@@ -127,6 +127,8 @@ fn relieve_waiting_log(state: &mut State) -> bool {
     if let Some(shard) = &mut state.replicas.shard
         && basalt_runtime::buggify!("memory: old snapshots are revoked without need")
         && shard.applied.0.is_multiple_of(8)
+        // A statement in a long queue for a hot row must not lose its place on most attempts.
+        && (shard.applied.0.is_multiple_of(64) || !state.transactions.locks.has_waiters())
         && !state.transactions.has_read_committed()
     {
         state.transactions.revoke_old_snapshots(shard);

@@ -92,6 +92,37 @@ fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
     }
 }
 
+/// Checks that a statement which is repeated after a deadlock does not keep losing to transactions
+/// that lock its rows in the opposite order. With equal chances, one in 16 would lose four times.
+#[test]
+fn repeated_statement_gains_priority_in_deadlocks() {
+    let mut world = replica_sets(2);
+    world.connect(1, B);
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    let update = |ids: &str| format!("update account set balance = 0 where id in ({ids})");
+    let lock_second = format!("begin; {}", update(&b.to_string()));
+    let count_losses = |_| {
+        let (mut holder, mut next) = (A, B);
+        world.expect(1, holder, &[(&lock_second, "UPDATE 1")]);
+        assert!(!world.returns(0, A, &update(&format!("{a}, {b}")), "UPDATE"));
+        let mut losses = 0;
+        loop {
+            assert!(!world.returns(1, next, &lock_second, "UPDATE"));
+            let is_victim = world.returns(1, holder, &update(&a.to_string()), "40P01");
+            world.expect(1, holder, &[("rollback", "ROLLBACK")]);
+            (holder, next) = (next, holder);
+            if is_victim {
+                assert!(world.received(0, A, "UPDATE 2"), "{:?}", world.response(0, A));
+                world.expect(1, holder, &[("rollback", "ROLLBACK")]);
+                return losses;
+            }
+            losses += 1;
+        }
+    };
+    let losses: Vec<u32> = (0..64).map(count_losses).collect();
+    assert!(matches!(losses.iter().max(), Some(1..4)), "{losses:?}");
+}
+
 /// Checks that a row lock is granted in arrival order. Each waiter must reread the row when it gets
 /// the lock, and no later waiter may overtake it in the meantime.
 #[test]

@@ -18,7 +18,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, RowLock};
@@ -42,6 +42,7 @@ use crate::txn::commit::definitions::check_definitions;
 use crate::txn::commit::large_commit::is_large;
 use crate::txn::commit::unsent_writes::UnsentWrites;
 use crate::txn::commit::{self, coordinator, outcomes};
+use crate::txn::locks::deadlocks;
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::snapshots::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::snapshots::{global_snapshot, shared_snapshot};
@@ -117,8 +118,11 @@ pub async fn run(
         }
         return Ok(outcome.tag);
     }
-    let mut retry = RetryPolicy::new(RetryScope::Transaction);
+    let (mut retry, mut lost_deadlocks) = (RetryPolicy::new(RetryScope::Transaction), 0);
     loop {
+        if lost_deadlocks > 0 {
+            deadlocks::favor_next_transaction(&mut instance.borrow_mut(), lost_deadlocks);
+        }
         let transaction = instance.borrow_mut().begin_transaction();
         let mut unsent = UnsentWrites::default();
         transaction.allow_followers(statement.context);
@@ -172,7 +176,9 @@ pub async fn run(
         commit::forget(instance, &transaction);
         let is_moving = done.as_ref().is_err_and(SqlError::is_bucket_not_owned);
         match done {
-            Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {}
+            Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {
+                lost_deadlocks += u32::from(error.state == SqlState::DeadlockDetected);
+            }
             done => return done,
         }
         interrupt.check()?;

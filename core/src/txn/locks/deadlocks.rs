@@ -23,7 +23,7 @@ use basalt_shard::row_locks::{RowWait, deadlock};
 
 use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
@@ -34,6 +34,10 @@ pub const SEARCH_DELAY: Duration = Duration::from_millis(5);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a leader to report its lock waits.
 const COLLECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// The number of times that each lost deadlock halves the highest rank of a repeated statement.
+const RANK_BITS_PER_LOSS: u32 = 4;
+/// The limit on those halvings. About 4,096 IDs are then skipped to find such a rank.
+const RANK_BITS_MAX: u32 = 12;
 
 /// The lock wait of each blocked transaction, with the replica set on which it waits.
 type ClusterWaits = BTreeMap<TransactionId, (GroupId, RowWait)>;
@@ -200,6 +204,14 @@ fn waits_for(waits: &ClusterWaits) -> WaitsFor {
 /// ID, so all detectors agree and no instance's clients always lose.
 pub fn rank(id: &TransactionId) -> u64 {
     (id.number ^ id.instance.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Gives the next transaction of this instance a low [`rank`], because it repeats a statement that
+/// has lost `losses` deadlocks. With an arbitrary rank, the statement would have to beat each of the
+/// transactions that are queued for its rows in the opposite order, and could starve.
+pub fn favor_next_transaction(state: &mut State, losses: u32) {
+    let rank_max = u64::MAX >> (losses * RANK_BITS_PER_LOSS).min(RANK_BITS_MAX);
+    state.transactions.skip_ids_until(state.env.instance_id(), |id| rank(id) <= rank_max);
 }
 
 /// Returns a minimal set of transactions whose abort breaks all cycles. A transaction that is only
