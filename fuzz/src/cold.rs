@@ -8,9 +8,9 @@ use basalt_core::storage::lsm::block::{Block, BlockBuilder, FramePosition};
 use basalt_core::storage::lsm::{
     Access, Disk, DiskFuture, FileSpace, Options, RunWriter, Tree, TreeKind,
 };
+use basalt_storage::model_disk::ModelDisk;
 
-use crate::Seeds;
-use crate::memory_disk::MemoryDisk;
+use crate::{Seeds, block_on};
 
 /// The selector of a manifest. Every other selector is the codec of a block.
 const MANIFEST: u8 = 255;
@@ -108,7 +108,7 @@ pub fn seeds() -> Seeds {
 
 /// Returns the manifest of a tree with two runs and a dropped bucket.
 fn manifest_seed() -> Vec<u8> {
-    MemoryDisk::default().block_on(|disk| async move {
+    block_on(&mut ModelDisk::default(), |disk| async move {
         let space =
             FileSpace::new(Box::new(disk), OPTIONS, Rng::from_u64(0), &WorkMeter::default());
         let mut tree = Tree::new(TreeKind::Rows);

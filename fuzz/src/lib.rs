@@ -41,7 +41,6 @@
 pub mod codec;
 pub mod cold;
 pub mod keys;
-pub mod memory_disk;
 pub mod pgwire;
 pub mod replication;
 pub mod schema;
@@ -50,6 +49,22 @@ pub mod sql_tree;
 pub mod values;
 pub mod wal;
 mod wal_builder;
+
+use basalt_core::runtime::Executor;
+use basalt_storage::DiskHandle;
+use basalt_storage::model_disk::ModelDisk;
+
+/// Runs the future that `task` returns for a handle to `disk`, as a new process would.
+fn block_on<F>(disk: &mut ModelDisk, task: impl FnOnce(DiskHandle) -> F) -> F::Output
+where
+    F: Future + 'static,
+{
+    disk.close_all();
+    let mut executor = Executor::new();
+    let handle = DiskHandle::new(executor.spawner());
+    let task = task(handle.clone());
+    disk.block_on(&mut executor, &handle, task).expect("the disk has no crash point")
+}
 
 /// A fuzz target, described so that ordinary tests can run it.
 #[derive(Clone, Copy, Debug)]

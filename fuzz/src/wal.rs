@@ -13,10 +13,10 @@ use basalt_core::storage::wal::{
     HardState, LogEntry, Lsn, Record, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig,
     WalError, WalEvent, WalOwner, recover,
 };
+use basalt_storage::model_disk::ModelDisk;
 use bytes::Bytes;
 
-use crate::memory_disk::MemoryDisk;
-use crate::{Seeds, wal_builder};
+use crate::{Seeds, block_on, wal_builder};
 
 const REPAIR: u8 = 1;
 const GENERATED: u8 = 2;
@@ -46,12 +46,12 @@ pub fn run(data: &[u8]) {
     let is_generated = flags & GENERATED != 0;
     let segments =
         if is_generated { wal_builder::segments(segments, OWNER) } else { split(segments) };
-    let mut disk = MemoryDisk::default();
+    let mut disk = ModelDisk::default();
     for (seq, mut bytes) in segments {
         if is_generated || flags & REPAIR != 0 {
             repair(seq, &mut bytes);
         }
-        disk.put(format!("wal/{seq:016x}"), bytes);
+        disk.put(&format!("wal/{seq:016x}"), bytes);
     }
     let Ok((_, first)) = recover_wal(&mut disk) else { return };
     check_contiguous(&first);
@@ -104,8 +104,8 @@ fn repair(seq: u64, segment: &mut [u8]) {
     }
 }
 
-fn recover_wal(disk: &mut MemoryDisk) -> Outcome {
-    disk.block_on(|handle| recover(handle, OWNER, CONFIG, SALT, Lsn(0)))
+fn recover_wal(disk: &mut ModelDisk) -> Outcome {
+    block_on(disk, |handle| recover(handle, OWNER, CONFIG, SALT, Lsn(0)))
 }
 
 fn check_contiguous(recovered: &RecoveredWal) {
@@ -138,7 +138,7 @@ fn appended_record() -> (Record, HardState) {
 
 /// Appends a fixed test record to `wal`, executes the resulting operations on `disk`, and asserts
 /// that the record becomes durable.
-fn append_record(mut wal: Wal, disk: &mut MemoryDisk) {
+fn append_record(mut wal: Wal, disk: &mut ModelDisk) {
     let executor = basalt_core::runtime::Executor::new();
     let handle = DiskHandle::new(executor.spawner());
     let lsn = wal.append(&[appended_record().0]);
@@ -146,7 +146,7 @@ fn append_record(mut wal: Wal, disk: &mut MemoryDisk) {
     assert_eq!(wal.durable(), lsn, "the appended record must be durable");
 }
 
-fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
+fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut ModelDisk) {
     wal.flush(handle);
     for _ in 0..1000 {
         let ops = handle.take_ops();
@@ -154,7 +154,8 @@ fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
             return;
         }
         for (id, op) in ops {
-            let event = wal.disk_done(id, &disk.execute(op), handle);
+            let result = disk.run(op).expect("the disk has no crash point");
+            let event = wal.disk_done(id, &result, handle);
             assert!(matches!(event, WalEvent::Durable(_) | WalEvent::Progress), "{event:?}");
         }
         wal.flush(handle);
@@ -167,7 +168,7 @@ fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
 pub fn seeds() -> Seeds {
     let mut seeds = Seeds::new();
     for (name, batches) in [("empty", 0), ("one-batch", 1), ("three", 3), ("many-segments", 12)] {
-        let mut disk = MemoryDisk::default();
+        let mut disk = ModelDisk::default();
         let (mut wal, _) = recover_wal(&mut disk).expect("an empty disk is an empty log");
         let executor = basalt_core::runtime::Executor::new();
         let handle = DiskHandle::new(executor.spawner());
@@ -175,7 +176,7 @@ pub fn seeds() -> Seeds {
             wal.append(&seed_batch(number));
             drain(&mut wal, &handle, &mut disk);
         }
-        seeds.push((name.to_owned(), input(&disk)));
+        seeds.push((name.to_owned(), input(&mut disk)));
     }
     seeds.push(("torn".into(), torn(&seeds[2].1)));
     for step in [1, 5, 37, 101, 183] {
@@ -213,9 +214,10 @@ fn seed_batch(number: u64) -> Vec<Record> {
 }
 
 /// Converts the segments on `disk` to a fuzzer input, omitting trailing zero sectors.
-fn input(disk: &MemoryDisk) -> Vec<u8> {
+fn input(disk: &mut ModelDisk) -> Vec<u8> {
     let mut input = vec![REPAIR];
-    for (path, content) in disk.files() {
+    for path in disk.paths() {
+        let content = disk.file(&path);
         let seq = path.rsplit('/').next().and_then(|name| u64::from_str_radix(name, 16).ok());
         let used = content.iter().rposition(|b| *b != 0).map_or(0, |at| at / SECTOR + 1);
         input.push(seq.unwrap_or(0) as u8);

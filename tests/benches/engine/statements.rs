@@ -9,7 +9,7 @@
 
 use basalt_core::pgwire::Format;
 use basalt_core::pgwire::client::{self, BindRequest, Client};
-use basalt_fuzz::memory_disk::MemoryDisk;
+use basalt_core::storage::model_disk::ModelDisk;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::world::World;
@@ -68,7 +68,7 @@ impl BenchStatement {
 /// Starts an instance with an empty `item` table and a connected client that has prepared its
 /// statements.
 pub fn empty_world() -> World {
-    let mut world = World::start(MemoryDisk::default(), 0);
+    let mut world = World::start(ModelDisk::default(), 0);
     let mut client = world.connect();
     world.query(&mut client, "CREATE TABLE item (id BIGINT PRIMARY KEY, content TEXT NOT NULL)");
     prepare(&mut world);

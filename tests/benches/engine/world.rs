@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::ConnId;
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Login, Reply};
-use basalt_core::runtime::{ConnKind, Effect, Effects, Event, Inspect, Mono, Now, TurnWork, Wall};
+use basalt_core::runtime::{
+    ConnKind, DiskOp, Effect, Effects, Event, Inspect, Mono, Now, Sync, TurnWork, Wall,
+};
+use basalt_core::storage::model_disk::ModelDisk;
 use basalt_core::{Config, Instance, Limits, Msg, Times};
-use basalt_fuzz::memory_disk::MemoryDisk;
 use bytes::{Bytes, BytesMut};
 
 use crate::statements::Exchange;
@@ -24,7 +26,7 @@ const CONN: ConnId = ConnId(1);
 /// An instance with its simulated clock, disk and client connection.
 pub struct World {
     instance: Instance,
-    disk: MemoryDisk,
+    disk: ModelDisk,
     now_ns: u64,
     /// The time of the instance's next requested tick.
     wake: Mono,
@@ -38,7 +40,7 @@ pub struct World {
 impl World {
     /// Starts an instance with its clock at `now_ns`, and runs it until it is ready. `disk` is
     /// empty or from a previous incarnation.
-    pub fn start(disk: MemoryDisk, now_ns: u64) -> World {
+    pub fn start(disk: ModelDisk, now_ns: u64) -> World {
         let mut world = World {
             instance: Instance::new(config(), [7; 32]),
             disk,
@@ -122,11 +124,9 @@ impl World {
     }
 
     /// Returns a copy of the disk, from which a new incarnation can recover.
-    pub fn copy_disk(&self) -> MemoryDisk {
-        let mut copy = MemoryDisk::default();
-        for (path, content) in self.disk.files() {
-            copy.put(path.to_owned(), content.to_vec());
-        }
+    pub fn copy_disk(&self) -> ModelDisk {
+        let mut copy = self.disk.clone();
+        copy.close_all();
         copy
     }
 
@@ -169,8 +169,12 @@ impl World {
                 self.output.extend_from_slice(&bytes);
                 self.events.push(Event::Flushed { conn, bytes: bytes.len() });
             }
-            Effect::Disk { op, operation } => {
-                let result = self.disk.execute(operation);
+            Effect::Disk { op, mut operation } => {
+                // The model copies the whole file to sync it, which would dominate each commit.
+                if let DiskOp::WriteAt { then, .. } = &mut operation {
+                    *then = Sync::No;
+                }
+                let result = self.disk.run(operation).expect("the disk has no crash point");
                 self.events.push(Event::DiskDone { op, result });
             }
             Effect::Wake { at } => self.wake = at,
