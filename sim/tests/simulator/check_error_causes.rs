@@ -157,6 +157,7 @@ fn abort_needs_an_event_during_its_transaction() {
     let log = &mut causes.disturbances;
     log.instance_is_disturbed(0, Some(0));
     log.set(SECOND_NS + 1, 0, Gauge::Lease, 7);
+    // An instance that is listed as offline still serves its clients.
     log.set(3 * SECOND_NS, 0, Gauge::Online(0), 0);
     log.set(4 * SECOND_NS - 1, 0, Gauge::Online(0), 1);
     log.record_call(5 * SECOND_NS, 0, 1, Some(5));
@@ -167,8 +168,8 @@ fn abort_needs_an_event_during_its_transaction() {
     let explained = |causes: &ErrorCauses| -> Vec<u64> {
         (0..9).filter(|second| accepts(causes, &[failed(*second, Op::BankRead, LOST)])).collect()
     };
-    assert_eq!(explained(&causes), [1, 3, 5]);
-    assert_eq!(explained(&ErrorCauses { buggify: true, ..causes }), [1, 3, 5, 7]);
+    assert_eq!(explained(&causes), [1, 5]);
+    assert_eq!(explained(&ErrorCauses { buggify: true, ..causes }), [1, 5, 7]);
 }
 
 #[test]
