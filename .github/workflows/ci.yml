@@ -16,23 +16,17 @@ jobs:
   test:
     runs-on: ubuntu-latest
     # Debian 12 has PostgreSQL 15, with which the tests compare. Warnings are errors, so the toolchain
-    # is pinned to keep new lints from failing the build.
+    # is pinned to the version that Cargo.toml requires.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests use a mount namespace.
       options: --privileged
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
-
-  oldest-rust:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      # This is the version that Cargo.toml and the README promise.
-      - run: rustup toolchain install 1.90.0 --profile minimal
-      - run: cargo +1.90.0 check --workspace --locked

@@ -67,4 +67,4 @@ def test_postgraphile(database, tmp_path):
         "CREATE FUNCTION author_shout(a author) RETURNS text LANGUAGE sql STABLE "
         "AS $$ SELECT upper(a.name) $$"
     )
-    run_node("postgraphile_api", ["postgraphile@5.1.5"], database, tmp_path)
+    run_node("postgraphile_api", ["postgraphile@5.3.0"], database, tmp_path)

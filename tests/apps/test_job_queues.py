@@ -40,7 +40,7 @@ def test_dbos(database, tmp_path):
 @pytest.mark.optional
 @pytest.mark.needs("node", "npm")
 def test_graphile_worker(database, tmp_path):
-    run_node("graphile_worker", ["graphile-worker@0.18.0"], database, tmp_path)
+    run_node("graphile_worker", ["graphile-worker@0.18.1"], database, tmp_path)
     assert database.rows("SELECT task_identifier, attempts FROM graphile_worker.jobs") == [
         ("fail", 1)
     ]
@@ -49,6 +49,6 @@ def test_graphile_worker(database, tmp_path):
 @pytest.mark.optional
 @pytest.mark.needs("node", "npm")
 def test_pg_boss(database, tmp_path):
-    run_node("pg_boss", ["pg-boss@12.40.0"], database, tmp_path)
+    run_node("pg_boss", ["pg-boss@12.45.0"], database, tmp_path)
     states = "SELECT state::text, count(*) FROM pgboss.job WHERE name = 'mail' GROUP BY 1"
     assert database.rows(states) == [("completed", 10)]

@@ -16,19 +16,19 @@ pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb")]
 
 # The modules that schema_readers.mjs can use, and their packages.
 NODE_READERS = {
-    "@dbml/connector": ["@dbml/connector@10.1.1"],
-    "@supabase/postgres-meta": ["@supabase/postgres-meta@0.99.0"],
+    "@dbml/connector": ["@dbml/connector@13.1.1"],
+    "@supabase/postgres-meta": ["@supabase/postgres-meta@1.1.2"],
     "knex-schema-inspector": ["knex-schema-inspector@3.1.0", "knex@3.3.0"],
-    "kysely-codegen": ["kysely-codegen@0.20.0", "kysely@0.28.21", "typescript@5.9.3"],
+    "kysely-codegen": ["kysely-codegen@0.20.0", "kysely@0.29.10", "typescript@5.9.3"],
     "sequelize-auto": ["sequelize-auto@0.8.8", "sequelize@6.37.8"],
     "zapatos/generate": ["zapatos@6.6.1"],
 }
 # The modules that read clinic.sql.
 CLINIC_READERS = {
     "@databases/pg-schema-introspect": ["@databases/pg-schema-introspect@5.0.0"],
-    "@immich/sql-tools": ["@immich/sql-tools@0.6.4"],
+    "@immich/sql-tools": ["@immich/sql-tools@0.8.1"],
     "@mikro-orm/entity-generator": [
-        f"@mikro-orm/{name}@6.6.10" for name in ["core", "entity-generator", "postgresql"]
+        f"@mikro-orm/{name}@7.3.1" for name in ["core", "entity-generator", "postgresql"]
     ],
     "pg-diff-api/src/api/CompareApi.js": ["pg-diff-api@1.4.1"],
 }
@@ -108,7 +108,7 @@ def test_pwiz(shops):
 def test_extract_pg_schema(shops, tmp_path_factory):
     def report(shop):
         directory = tmp_path_factory.mktemp("project")
-        return run_node("extract_pg_schema", ["extract-pg-schema@5.8.2"], shop, directory)
+        return run_node("extract_pg_schema", ["extract-pg-schema@5.9.0"], shop, directory)
 
     assert_same(shops, report, "A person who buys")
 

@@ -127,7 +127,7 @@ c.JupyterHub.load_roles = [{{"name": "admin", "services": ["test"]}}]
 @pytest.mark.needs("node", "npm")
 def test_parse_server(database, tmp_path):
     (port,) = free_ports(1)
-    run_node("parse_server", ["parse-server@9.10.0"], database, tmp_path, PORT=str(port))
+    run_node("parse_server", ["parse-server@9.13.0"], database, tmp_path, PORT=str(port))
     assert database.value('SELECT sum(pages) FROM "Book"') == 16
 
 

@@ -20,7 +20,7 @@ echo "$command" >> "$CALLS"
 [ "$command" != "$PLANTED" ] || echo "$OUTPUT"
 """
 IN_TREE = "tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
-ON_PATH = """cargo psql initdb pgbench node npm curl openssl valgrind age systemd-analyze ps
+ON_PATH = """cargo psql initdb pgbench curl openssl valgrind age systemd-analyze ps
     slapd chromium promtool git faketime strace"""
 # The start of each command that a script must run.
 CHECKS = {

@@ -86,6 +86,6 @@ def test_psycopg2_reads_the_exported_snapshot_and_then_the_stream(nodes, db, mon
 @pytest.mark.optional
 @pytest.mark.needs("node", "npm")
 def test_node_client_loses_nothing_when_it_restarts(nodes, db):
-    modules = install_npm("replication", ["pg-logical-replication@2.2.1"])
+    modules = install_npm("replication", ["pg-logical-replication@2.7.0"])
     program = pathlib.Path(__file__).with_name("node") / "replication.test.cjs"
     print(run("node", program, env={"URL": nodes[1].url(), "NODE_PATH": modules}, timeout=60))

@@ -23,4 +23,4 @@ def test_node_postgres(url):
 
 @pytest.mark.optional
 def test_sequelize_and_typeorm(url):
-    run_node_tests("orm", url, [PG, "sequelize@6.37.8", "typeorm@0.3.31"])
+    run_node_tests("orm", url, [PG, "sequelize@6.37.8", "typeorm@1.1.4"])

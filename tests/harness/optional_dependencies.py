@@ -7,6 +7,7 @@ import sys
 from tests.harness.paths import ROOT
 from tests.harness.process import run
 
+NODE_VERSION_MIN = 26
 REQUIREMENTS = ROOT / "tests/requirements"
 CACHE = ROOT / "target/clients"
 
@@ -51,6 +52,9 @@ def install_application(name):
 
 def install_npm(name, packages):
     """Installs `package@version` specifications and returns their node_modules directory."""
+    version = run("node", "--version").strip()
+    if int(version.removeprefix("v").split(".")[0]) < NODE_VERSION_MIN:
+        raise RuntimeError(f"the tests need Node.js {NODE_VERSION_MIN} or later, not {version}")
     directory = CACHE / name
     installed, pinned = directory / "installed.txt", "\n".join(packages)
     if not installed.exists() or installed.read_text() != pinned:

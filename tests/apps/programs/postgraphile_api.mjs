@@ -5,13 +5,6 @@ import { makePgService } from "postgraphile/adaptors/pg";
 import { grafast } from "postgraphile/grafast";
 import { PostGraphileAmberPreset } from "postgraphile/presets/amber";
 
-// PostGraphile uses this function, which Node.js has only since version 22.
-Promise.withResolvers ??= () => {
-  const parts = {};
-  parts.promise = new Promise((resolve, reject) => Object.assign(parts, { resolve, reject }));
-  return parts;
-};
-
 const service = makePgService({ connectionString: process.env.URL, schemas: ["public"] });
 const server = postgraphile({ extends: [PostGraphileAmberPreset], pgServices: [service] });
 const { schema, resolvedPreset } = await server.getSchemaResult();
