@@ -98,8 +98,7 @@ impl MetricsCollector {
             self.waiting.clear();
             return;
         };
-        while self.waiting.front().is_some_and(|w| w.position <= committed) {
-            let Some(done) = self.waiting.pop_front() else { break };
+        while let Some(done) = self.waiting.pop_front_if(|w| w.position <= committed) {
             let latency = now.since(done.began);
             self.metrics.statement_time.observe(latency);
             if done.writes {

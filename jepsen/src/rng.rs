@@ -1,7 +1,7 @@
 //! A seeded pseudorandom number generator that gives the same sequence on every platform.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 /// The random choices of a workload or a nemesis.
 #[derive(Clone, Debug)]

@@ -166,7 +166,7 @@ unsafe fn free_mapping(block: *mut u8, bytes: usize) {
     MAPPED_BYTES.fetch_sub(bytes, Ordering::Relaxed);
     FREED_BYTES.fetch_add(bytes, Ordering::Relaxed);
     let block = block.cast::<FreedBlock>();
-    let _ = FREED.fetch_update(Ordering::Release, Ordering::Relaxed, |next| {
+    let _ = FREED.try_update(Ordering::Release, Ordering::Relaxed, |next| {
         unsafe { block.write(FreedBlock { next, bytes }) };
         Some(block)
     });
@@ -194,7 +194,7 @@ fn reclaim() {
     loop {
         unmap_freed();
         let take = |left: u32| left.checked_sub(1);
-        if PURGES_LEFT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+        if PURGES_LEFT.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
             std::thread::park();
             continue;
         }
@@ -210,7 +210,7 @@ fn reclaim() {
 /// the reclaimer, so it must come from a thread that is not pinned to a core.
 pub fn raise_limit(bytes: u64) {
     let raised = |limit: u64| Some(limit.saturating_add(bytes));
-    let _ = LIMIT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, raised);
+    let _ = LIMIT.try_update(Ordering::Relaxed, Ordering::Relaxed, raised);
     RECLAIMER.get_or_init(|| {
         let spawned = std::thread::Builder::new().name("basalt-reclaim".into()).spawn(reclaim);
         spawned.ok().map(|handle| handle.thread().clone())

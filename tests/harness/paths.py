@@ -23,5 +23,8 @@ def checker_binary():
 
 
 def plugin_library(name, profile="debug"):
-    """Returns the library of a plugin of the workspace, which `cargo test` builds in `deps`."""
-    return ROOT / "target" / profile / "deps" / f"lib{name}.so"
+    """Returns the library of a plugin of the workspace, as Cargo has last built it."""
+    built = list((ROOT / "target" / profile / "build" / name).glob(f"*/out/lib{name}.so"))
+    if not built:
+        raise FileNotFoundError(f"the plugin {name} has not been built in target/{profile}")
+    return max(built, key=lambda path: path.stat().st_mtime)

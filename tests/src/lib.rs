@@ -9,3 +9,7 @@ mod formats;
 pub mod fuzz_regression;
 #[cfg(test)]
 mod tidy;
+
+// Only the benchmarks use it, but a development dependency cannot be optional.
+#[cfg(feature = "criterion")]
+use criterion as _;

@@ -36,7 +36,7 @@ pub(crate) fn assign(query: &mut Query) {
 /// result to `names`.
 pub fn unused_name(name: &str, names: &mut BTreeSet<String>) -> String {
     // The suffix must survive the truncation of identifiers.
-    let end = (0..=NAME_BYTES_MAX - 8).rfind(|end| name.is_char_boundary(*end)).unwrap_or(0);
+    let end = name.floor_char_boundary(NAME_BYTES_MAX - 8);
     let numbered = (1u32..).map(|number| format!("{}_{number}", &name[..end]));
     let mut candidates = [name.to_owned()].into_iter().chain(numbered);
     candidates.find(|candidate| names.insert(candidate.clone())).expect("the set is finite")

@@ -348,9 +348,7 @@ impl SlotRegistry {
             (self.base_catalog, self.history, self.drained) = Default::default();
             return;
         };
-        while self.history.front().is_some_and(|oldest| oldest.stamp <= after)
-            && let Some(oldest) = self.history.pop_front()
-        {
+        while let Some(oldest) = self.history.pop_front_if(|oldest| oldest.stamp <= after) {
             oldest.apply_to(base);
         }
     }

@@ -325,6 +325,22 @@ impl Dialect for BasaltDialect {
         BASE.is_reserved_for_identifier(keyword)
     }
 
+    fn is_custom_type_typed_string(&self, first_keyword: Keyword, is_qualified: bool) -> bool {
+        BASE.is_custom_type_typed_string(first_keyword, is_qualified)
+    }
+
+    fn is_interval_qualifier(&self, keyword: Keyword) -> bool {
+        BASE.is_interval_qualifier(keyword)
+    }
+
+    fn supports_string_literal_column_alias(&self, is_explicit: bool) -> bool {
+        BASE.supports_string_literal_column_alias(is_explicit)
+    }
+
+    fn supports_string_literal_table_alias(&self, is_explicit: bool) -> bool {
+        BASE.supports_string_literal_table_alias(is_explicit)
+    }
+
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
         ![Keyword::FOR, Keyword::ON].contains(keyword)
             && (UNRESERVED.contains(keyword) || BASE.is_column_alias(keyword, parser))
@@ -351,6 +367,7 @@ impl Dialect for BasaltDialect {
     as_postgresql! {
         allow_extract_custom
         allow_extract_single_quotes
+        supports_add_column_if_not_exists
         supports_aliased_function_args
         supports_alter_column_type_using
         supports_alter_user_as_alter_role
@@ -361,6 +378,7 @@ impl Dialect for BasaltDialect {
         supports_comment_optimizer_hint
         supports_create_index_with_clause
         supports_create_table_like_parenthesized
+        supports_cte_materialization
         supports_empty_projections
         supports_exclude_constraint
         supports_explain_with_utility_options
@@ -381,6 +399,7 @@ impl Dialect for BasaltDialect {
         supports_select_wildcard_with_alias
         supports_set_names
         supports_string_escape_constant
+        supports_tilde_like_match_operator
         supports_unicode_string_literal
         supports_xml_expressions
     }

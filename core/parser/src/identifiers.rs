@@ -26,10 +26,7 @@ pub(crate) fn fold(ident: &Ident) -> String {
 
 /// Truncates a name to at most [`NAME_BYTES_MAX`] bytes at a character boundary.
 pub fn truncate_name(mut name: String) -> String {
-    if name.len() > NAME_BYTES_MAX {
-        let end = (0..=NAME_BYTES_MAX).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
-        name.truncate(end);
-    }
+    name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
     name
 }
 

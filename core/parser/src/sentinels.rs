@@ -8,7 +8,6 @@
 //! | `(f(x)).*` | `"$fields"((f(x)), "$fields")` |
 //! | `ROWS FROM (f(), g())` | `"$rows from"(f(), g())` |
 //! | `GROUP BY DISTINCT a` | `GROUP BY "$distinct", a` |
-//! | `a int UNIQUE NULLS NOT DISTINCT` | `a int COMMENT '$nulls not distinct' UNIQUE` |
 //! | `AS IDENTITY (SEQUENCE NAME s START 2)` | `AS IDENTITY (START 2) COMMENT '$sequence s'` |
 //! | `REFERENCES p (a) ON DELETE SET NULL (b)` | `REFERENCES p (a, "$set b") ON DELETE SET NULL` |
 //! | `INDEX ON t (a class (siglen = 8))` | `INDEX ON t (a class."$parameter siglen=8")` |
@@ -35,12 +34,9 @@ pub const FIELDS: &str = "$fields";
 /// The function that stands for an [SQL/JSON call](crate::sql_json).
 pub const JSON: &str = "$json";
 pub const DISTINCT: &str = "$distinct";
-pub const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
 pub const SEQUENCE: &str = "$sequence ";
 const CLASS_PARAMETER: &str = "$parameter ";
 pub const SET_COLUMN: &str = "$set ";
-/// The first element of an `IN` list that sqlparser would otherwise parse as a subquery.
-pub const LIST: &str = "$list";
 /// The table name in the locking clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
 pub const KEY_LOCK: &str = "$key";
 /// The function that wraps the cursor of `WHERE CURRENT OF`. It stays in the syntax tree, so it has
@@ -258,9 +254,7 @@ impl<'t> Encoder<'t> {
     }
 
     fn table_clause(&mut self, at: usize) {
-        if self.has_words(at, &["UNIQUE", "NULLS"]) {
-            self.unique_nulls(at);
-        } else if self.has_words(at, &["AS", "IDENTITY"]) {
+        if self.has_words(at, &["AS", "IDENTITY"]) {
             self.identity(at);
         } else if self.has_words(at, &["REFERENCES"]) {
             self.references(at);
@@ -294,20 +288,6 @@ impl<'t> Encoder<'t> {
         if has_call {
             self.edits.push((at..at + 2, vec![sentinel(ROWS_FROM)]));
         }
-    }
-
-    fn unique_nulls(&mut self, at: usize) {
-        let is_not_distinct = self.has_words(at + 2, &["NOT"]);
-        let end = at + 3 + usize::from(is_not_distinct);
-        if !self.has_words(end - 1, &["DISTINCT"]) || self.is(end, &Token::LParen) {
-            return;
-        }
-        if is_not_distinct {
-            let start =
-                at.checked_sub(2).filter(|at| self.has_words(*at, &["CONSTRAINT"])).unwrap_or(at);
-            self.edits.push((start..start, comment(NULLS_NOT_DISTINCT.to_owned())));
-        }
-        self.edits.push((at + 1..end, Vec::new()));
     }
 
     fn identity(&mut self, at: usize) {

@@ -3,11 +3,9 @@
 //!
 //! | input | rewritten to |
 //! |---|---|
-//! | `trim(both from x)` | `trim(both ' ' from x)` |
 //! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x from m for n)`, `substring(x from p for e)` |
 //! | `substring(x, m)`, `from unnest(a)` | `"substring"(x, m)`, `from "unnest"(a)`, which are ordinary calls |
 //! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)` |
-//! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
 //! | `insert into t (values …)` | `insert into t values …` |
 //! | `insert into t (with …)` | `insert into t with …` |
 //! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
@@ -22,7 +20,6 @@
 //! | `f(a := 1)` | `f(a => 1)` |
 //! | `drop index concurrently i` | `"$concurrently" drop index i` |
 //! | `x between a = b and c` | `x between (a = b) and c` |
-//! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `rollup ((a) + 1)`, and likewise `cube` and `grouping sets` | `rollup (((a) + 1))` |
 //! | `generated always as (a) [virtual]` | `generated always as (a) stored` |
@@ -36,7 +33,6 @@
 //! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
 //! | `t.*::text`, `($1).*` | `(t.*)::text`, `"$1".*` |
-//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)` |
 //! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)` |
 //! | `range '1 day'::interval preceding` | `range ('1 day'::interval) preceding` |
 //!
@@ -50,7 +46,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
 use crate::sentinels::{
-    CONCURRENTLY, CURRENT_OF, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST,
+    CONCURRENTLY, CURRENT_OF, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK,
     ONLY_QUOTE, WITH_TIES, sentinel,
 };
 
@@ -122,11 +118,9 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
 fn may_trigger_rewrite(token: &Token) -> bool {
     matches!(
         keyword_of(token),
-        Keyword::TRIM
-            | Keyword::SUBSTRING
+        Keyword::SUBSTRING
             | Keyword::UNNEST
             | Keyword::FETCH
-            | Keyword::IDENTITY
             | Keyword::GENERATED
             | Keyword::VALUES
             | Keyword::FOR
@@ -141,7 +135,6 @@ fn may_trigger_rewrite(token: &Token) -> bool {
             | Keyword::ROLLUP
             | Keyword::CUBE
             | Keyword::SETS
-            | Keyword::IN
             | Keyword::VARIADIC
             | Keyword::UNION
             | Keyword::EXCEPT
@@ -304,11 +297,9 @@ impl<'a> TokenRewriter<'a> {
 
     fn rewrite_at(&mut self, at: usize) {
         match self.keyword(at) {
-            Keyword::TRIM if self.is(at + 1, &Token::LParen) => self.trim(at + 2),
             Keyword::SUBSTRING if self.is(at + 1, &Token::LParen) => self.substring(at + 1),
             Keyword::UNNEST if at > 0 && self.is(at + 1, &Token::LParen) => self.unnest(at),
             Keyword::FETCH if at > 0 => self.fetch(at),
-            Keyword::IDENTITY if self.is(at + 1, &Token::LParen) => self.identity(at),
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
             Keyword::WITH if at > 0 && self.is(at - 1, &Token::LParen) => self.insert_with(at - 1),
             Keyword::FOR => self.lock(at),
@@ -328,7 +319,6 @@ impl<'a> TokenRewriter<'a> {
                 self.insert(0, vec![sentinel(CONCURRENTLY)]);
                 self.remove(at);
             }
-            Keyword::SELECT => self.select(at),
             Keyword::BETWEEN => self.between(at),
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
@@ -341,7 +331,6 @@ impl<'a> TokenRewriter<'a> {
             Keyword::VARIADIC if self.marks_variadic_argument(at) => {
                 self.insert(at + 1, vec![Token::RArrow]);
             }
-            Keyword::IN if at > 0 && self.is(at + 1, &Token::LParen) => self.in_list(at),
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => self.set_operation(at),
             Keyword::COLLATE if self.keyword(0) == Keyword::ALTER => self.collation(at),
             Keyword::COLLATION
@@ -578,36 +567,6 @@ impl<'a> TokenRewriter<'a> {
             && !is_called
     }
 
-    /// Inserts a sentinel element into the list after the `IN` at token index `at` if the list
-    /// begins with a subquery, because sqlparser would parse that subquery as the whole right
-    /// operand.
-    fn in_list(&mut self, at: usize) {
-        let open = at + 1;
-        let first = (open..).find(|at| !self.is(*at, &Token::LParen)).unwrap_or(open);
-        let is_query = matches!(self.keyword(first), Keyword::SELECT | Keyword::WITH);
-        if first < open + 2 || !is_query {
-            return;
-        }
-        let Some(end) = self.closing(open + 1) else { return };
-        // If query syntax follows the first subquery, the operand is a query rather than a list.
-        let continues_query = matches!(
-            self.keyword(end + 1),
-            Keyword::UNION
-                | Keyword::INTERSECT
-                | Keyword::EXCEPT
-                | Keyword::ORDER
-                | Keyword::LIMIT
-                | Keyword::OFFSET
-                | Keyword::FETCH
-                | Keyword::FOR
-        );
-        let Some(close) = self.closing(open) else { return };
-        if end + 1 == close || continues_query {
-            return;
-        }
-        self.insert(open + 1, vec![sentinel(LIST), Token::Comma]);
-    }
-
     /// Parenthesizes the lower bound of the `BETWEEN` at token index `at` if the bound contains a
     /// comparison, because sqlparser would end the bound at the operator.
     fn between(&mut self, at: usize) {
@@ -645,19 +604,6 @@ impl<'a> TokenRewriter<'a> {
                 _ => {}
             }
             end += 1;
-        }
-    }
-
-    fn trim(&mut self, at: usize) {
-        let blank = || Token::SingleQuotedString(" ".to_owned());
-        match self.keyword(at) {
-            Keyword::FROM => self.insert(at, vec![word("BOTH"), blank()]),
-            Keyword::BOTH | Keyword::LEADING | Keyword::TRAILING
-                if self.keyword(at + 1) == Keyword::FROM =>
-            {
-                self.insert(at + 1, vec![blank()]);
-            }
-            _ => {}
         }
     }
 
@@ -729,39 +675,6 @@ impl<'a> TokenRewriter<'a> {
         self.replace(at, vec![word("LIMIT")]);
         self.replace(at + 1, if has_ties { vec![sentinel(WITH_TIES)] } else { Vec::new() });
         (close + 1..close + 3 + usize::from(has_ties)).for_each(|at| self.remove(at));
-    }
-
-    /// Reorders the parenthesized sequence options after the `IDENTITY` keyword at token index `at`
-    /// into the only order that sqlparser accepts.
-    fn identity(&mut self, at: usize) {
-        const ORDER: [Keyword; 6] = [
-            Keyword::INCREMENT,
-            Keyword::MINVALUE,
-            Keyword::MAXVALUE,
-            Keyword::START,
-            Keyword::CACHE,
-            Keyword::CYCLE,
-        ];
-        let Some(close) = self.closing(at + 1) else { return };
-        let mut options: Vec<(usize, Vec<Token>)> = Vec::new();
-        for index in at + 2..close {
-            let is_no = self.keyword(index) == Keyword::NO;
-            let option = self.keyword(index + usize::from(is_no));
-            let follows_no = self.keyword(index - 1) == Keyword::NO;
-            match ORDER.iter().position(|known| *known == option) {
-                Some(rank) if !follows_no => options.push((rank, Vec::new())),
-                _ if options.is_empty() => return,
-                _ => {}
-            }
-            if let Some((_, tokens)) = options.last_mut() {
-                tokens.push(self.tokens[index].clone());
-            }
-        }
-        if !options.is_sorted_by_key(|(rank, _)| *rank) {
-            options.sort_by_key(|(rank, _)| *rank);
-            (at + 2..close).for_each(|at| self.remove(at));
-            self.insert(close, options.into_iter().flat_map(|(_, tokens)| tokens).collect());
-        }
     }
 
     /// Rewrites the `(VALUES …)` whose opening parenthesis is at token index `open`. The source of
@@ -922,25 +835,6 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    fn select(&mut self, at: usize) {
-        let is_bare = match self.tokens.get(at + 1) {
-            None | Some(Token::SemiColon | Token::RParen | Token::EOF) => true,
-            Some(token) => matches!(
-                keyword_of(token),
-                Keyword::WHERE
-                    | Keyword::UNION
-                    | Keyword::EXCEPT
-                    | Keyword::INTERSECT
-                    | Keyword::LIMIT
-            ),
-        };
-        if is_bare {
-            let one = Token::Number("1".to_owned(), false);
-            let row = [word("FROM"), Token::LParen, word("SELECT"), one, Token::RParen, word("AS")];
-            self.insert(at + 1, row.into_iter().chain([name("?")]).collect());
-        }
-    }
-
     /// Removes the keyword `ROW` at token index `at` if its row constructor has several fields, in
     /// which case the keyword is optional. In a grouping list, it makes one key of the fields.
     fn row(&mut self, at: usize) {
@@ -1088,8 +982,6 @@ mod tests {
     #[test]
     fn unsupported_syntax_is_rewritten() {
         for (text, expected) in [
-            ("select trim(both from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
-            ("select trim(from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
             (
                 "select substring(x for 3 from substring(a for b))",
                 "SELECT SUBSTRING(x FROM SUBSTRING(a FOR b) FOR 3)",
@@ -1123,9 +1015,6 @@ mod tests {
             ("select a operator(pg_catalog.=) any (b)", "SELECT a = ANY (b)"),
         ] {
             assert_eq!(read(text), expected, "{text}");
-        }
-        for text in ["select", "select;", "select where false", "select exists (select)"] {
-            assert!(read(text).contains("FROM (SELECT 1) AS \"?\""), "{}", read(text));
         }
     }
 }

@@ -132,7 +132,7 @@ pub struct Oids<'a>(&'a [u8]);
 
 impl<'a> Oids<'a> {
     pub fn iter(self) -> impl Iterator<Item = u32> + 'a {
-        self.0.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]]))
+        self.0.as_chunks().0.iter().map(|bytes| u32::from_be_bytes(*bytes))
     }
 }
 
@@ -295,8 +295,8 @@ impl<'a> Cursor<'a> {
     fn formats(&mut self) -> SqlResult<Formats<'a>> {
         let count = self.u16()?;
         let codes = self.raw(2 * usize::from(count))?;
-        for code in codes.chunks_exact(2) {
-            let code = i16::from_be_bytes([code[0], code[1]]);
+        for code in codes.as_chunks().0 {
+            let code = i16::from_be_bytes(*code);
             if !(0..=1).contains(&code) {
                 let message = format!("unsupported format code: {code}");
                 return Err(SqlError::new(SqlState::InvalidParameterValue, message));

@@ -296,7 +296,7 @@ impl RoutineContext<'_> {
 /// the unfinished IDs in ascending order, followed by the first ID that has had no row.
 pub fn snapshot_of(ids: &[i64], own: Option<i64>) -> Option<TransactionSnapshot> {
     // As in PostgreSQL, `xmax` follows the highest finished ID, and the list omits `own`.
-    let last_gap = ids.windows(2).rposition(|pair| pair[0].saturating_add(1) < pair[1]);
+    let last_gap = ids.array_windows().rposition(|[id, next]| id.saturating_add(1) < *next);
     let (running, after_finished) = ids.split_at(last_gap.map_or(0, |at| at + 1));
     let running = running.iter().filter(|id| Some(**id) != own && is_valid(**id));
     let bound = |id: &i64| id.cast_unsigned() + u64::from(!is_valid(*id));

@@ -4,7 +4,7 @@
 //! another one sees.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A seeded stream of random numbers.
@@ -23,8 +23,8 @@ impl Rng {
     /// Creates a generator from a 64-bit seed, for simulation.
     pub fn from_u64(seed: u64) -> Rng {
         let mut bytes = [0; 32];
-        for (k, part) in bytes.chunks_exact_mut(8).enumerate() {
-            part.copy_from_slice(&xxh3_64_with_seed(&seed.to_le_bytes(), k as u64).to_le_bytes());
+        for (k, part) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
+            *part = xxh3_64_with_seed(&seed.to_le_bytes(), k as u64).to_le_bytes();
         }
         Rng::from_seed(bytes)
     }
@@ -36,8 +36,8 @@ impl Rng {
         let mut input = Vec::with_capacity(32 + name.len());
         input.extend_from_slice(&self.seed);
         input.extend_from_slice(name.as_bytes());
-        for (k, part) in bytes.chunks_exact_mut(8).enumerate() {
-            part.copy_from_slice(&xxh3_64_with_seed(&input, k as u64).to_le_bytes());
+        for (k, part) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
+            *part = xxh3_64_with_seed(&input, k as u64).to_le_bytes();
         }
         Rng::from_seed(bytes)
     }

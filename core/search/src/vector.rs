@@ -97,8 +97,8 @@ impl<'a> Entry<'a> {
 
     /// Returns the positions in ascending order.
     pub fn positions(self) -> impl ExactSizeIterator<Item = Position> + Clone + use<'a> {
-        self.positions.chunks_exact(2).map(|pair| {
-            let packed = !u16::from_be_bytes([pair[0], pair[1]]);
+        self.positions.as_chunks().0.iter().map(|pair| {
+            let packed = !u16::from_be_bytes(*pair);
             Position { word: packed >> 2, weight: Weight((packed & 3) as u8) }
         })
     }

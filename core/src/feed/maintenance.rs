@@ -187,7 +187,8 @@ fn recording_leader<'a>(
     replicas: &'a Replicas,
 ) -> Option<(&'a ShardReplica, &'a RingState)> {
     let shard = replicas.shard.as_ref().filter(|shard| shard.feed.is_recording())?;
-    Some((shard, &replicas.ring.as_ref()?.state)).filter(|_| replicas.is_shard_leader(env))
+    let state = &replicas.ring.as_ref()?.state;
+    replicas.is_shard_leader(env).then_some((shard, state))
 }
 
 /// Returns the entry that invalidates slots which exceed the size limit on this replica set, or

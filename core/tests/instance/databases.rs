@@ -269,8 +269,8 @@ fn instance_that_missed_a_drop_terminates_its_sessions() {
     world.expect(other, ADMIN, &[("create database shop", "CREATE DATABASE")]);
     world.connect_to(cut, A, "shop");
     world.expect(cut, A, &[("create table t (id int primary key)", "CREATE TABLE")]);
-    for at in 0..3 {
-        world.nodes[at].unreachable = if at == cut { vec![0, 1, 2] } else { vec![cut] };
+    for (at, node) in world.nodes.iter_mut().enumerate() {
+        node.unreachable = if at == cut { vec![0, 1, 2] } else { vec![cut] };
     }
     world.run(Duration::from_secs(40));
     assert_eq!(world.online_count(other), 2);

@@ -147,9 +147,8 @@ fn partitioned_leader_rolls_back_its_intents() {
     let other = (leader + 1) % 3;
     world.query(leader, LONG, "update t set v = 2");
     run_to_intents(&mut world, leader, 1);
-    for at in 0..3 {
-        world.nodes[at].unreachable =
-            (0..3).filter(|to| (*to == leader) != (at == leader)).collect();
+    for (at, node) in world.nodes.iter_mut().enumerate() {
+        node.unreachable = (0..3).filter(|to| (*to == leader) != (at == leader)).collect();
     }
     world.run(Duration::from_secs(2));
     assert!(world.returns(other, SHORT, SUM, "sum5000"), "{:?}", world.response(other, SHORT));
@@ -197,8 +196,8 @@ fn large_commit_aborts_when_client_disconnects() {
 #[test]
 fn snapshot_waits_for_large_commit_and_restart_recovers_it() {
     let mut world = three_with_rows();
-    for at in 0..3 {
-        let instance = world.nodes[at].instance.as_ref().unwrap().state().clone();
+    for node in &world.nodes {
+        let instance = node.instance.as_ref().unwrap().state().clone();
         instance.borrow_mut().env.config.limits.log_before_snapshot = 50_000;
     }
     let leader = world.leaders(GroupId(1))[0];

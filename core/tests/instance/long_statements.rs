@@ -536,8 +536,8 @@ fn error_caused_by_stale_catalog_is_not_reported() {
     world.connect(leader, local);
     world.connect(isolated, remote);
     let isolate = |world: &mut World| {
-        for at in 0..3 {
-            world.nodes[at].unreachable =
+        for (at, node) in world.nodes.iter_mut().enumerate() {
+            node.unreachable =
                 (0..3).filter(|to| *to != at && [*to, at].contains(&isolated)).collect();
         }
     };
@@ -623,9 +623,7 @@ fn wait_applied_globally_waits_for_lagging_instance() {
         !world.received(at, SHORT, "CREATE TABLE"),
         "the DDL should wait for the lagging instance"
     );
-    for from in 0..3 {
-        world.nodes[from].unreachable.clear();
-    }
+    world.nodes.iter_mut().for_each(|node| node.unreachable.clear());
     world.run(Duration::from_secs(3));
     assert!(world.received(at, SHORT, "CREATE TABLE") && !world.received(at, SHORT, "WARNING"));
     assert!(world.returns(lagging, LONG, "select count(*) from w", "SELECT 1"));

@@ -524,8 +524,8 @@ fn ring_reached_request_times_out() {
 #[test]
 fn new_member_missing_from_latest_snapshot_gets_a_newer_snapshot() {
     let mut world = three_instances();
-    for at in 0..3 {
-        let instance = world.nodes[at].instance.as_ref().unwrap().state().clone();
+    for node in &world.nodes[..3] {
+        let instance = node.instance.as_ref().unwrap().state().clone();
         let spawner = instance.borrow().env.spawner.clone();
         spawner.spawn(create::create_snapshot(instance, GroupId::RING));
     }

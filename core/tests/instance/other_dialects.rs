@@ -25,6 +25,10 @@ fn query_clauses_are_rejected() {
          a: select * from t join t u using (t.id) => 42601
          a: select * from t limit 1 fetch first 2 rows only => 42601
          a: update t with (nolock) set v = 1 => 42601
+         a: update t on cluster c set v = 1 => 42601
+         a: delete from t on cluster c => 42601
+         a: insert into t by name select 9 as v, 8 as id => 0A000
+         a: select * from t join t u using (id) as j => 0A000
          a: delete from t tablesample system (0) => 42601",
     );
 }

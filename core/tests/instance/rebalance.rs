@@ -551,8 +551,8 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
         assert_eq!(ring.members(GroupId(2)).count(), 3);
     }
     world.run(Duration::from_secs(30));
-    for at in 3..6 {
-        assert_eq!(world.nodes[at].stopped, Some(StopReason::Expelled), "instance {at}");
+    for (at, node) in (3..).zip(&world.nodes[3..6]) {
+        assert_eq!(node.stopped, Some(StopReason::Expelled), "instance {at}");
     }
     assert!(
         world.returns(0, A, "select 'n', count(*) from t", "n500"),

@@ -549,8 +549,8 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
         return None;
     }
     let mut digits = 0u128;
-    for group in groups.chunks_exact(2) {
-        let group = u16::from_be_bytes([group[0], group[1]]);
+    for group in groups.as_chunks().0 {
+        let group = u16::from_be_bytes(*group);
         if group > 9_999 {
             return None;
         }

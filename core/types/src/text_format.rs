@@ -294,11 +294,7 @@ pub fn truncate_name(name: &str) -> &str {
 
 /// Truncates `text` to at most `bytes` bytes at a character boundary.
 pub fn truncate_utf8(text: &str, bytes: usize) -> &str {
-    let mut end = text.len().min(bytes);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(bytes)]
 }
 
 /// Parses a `"char"` from an octal escape such as `\101`, or else from the first character. It must
@@ -463,7 +459,7 @@ fn write_array(ty: SqlType, array: &Array, style: &FormatSettings, out: &mut Vec
         return out.extend_from_slice(b"{}");
     }
     if !array.is_list() && !array.lengths().starts_at_one() {
-        out.extend(array.lengths().bounds_text().bytes().chain([b'=']));
+        out.extend(array.lengths().bounds_text().bytes().chain(*b"="));
     }
     let element = ty.element().unwrap_or(SqlType::Text);
     let mut text = Vec::new();

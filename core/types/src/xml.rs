@@ -6,7 +6,7 @@ use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
 /// The entities that need no declaration.
-const PREDEFINED_ENTITIES: [&[u8]; 5] = [b"amp", b"apos", b"gt", b"lt", b"quot"];
+const PREDEFINED_ENTITIES: [&str; 5] = ["amp", "apos", "gt", "lt", "quot"];
 /// The evaluation steps for reading one tag, attribute or piece of text.
 const EVENT_STEPS: usize = 30;
 
@@ -26,7 +26,7 @@ fn check_events(text: &str) -> Result<(), String> {
     reader.config_mut().check_comments = true;
     loop {
         charge(EVENT_STEPS);
-        match reader.read_event().map_err(|error| error.to_string())? {
+        match reader.read_event().map_err(describe)? {
             Event::Start(tag) => {
                 check_tag(&tag)?;
                 depth += 1;
@@ -35,13 +35,13 @@ fn check_events(text: &str) -> Result<(), String> {
             // The reader has matched the tag with its start.
             Event::End(_) => depth = depth.saturating_sub(1),
             Event::PI(instruction) => check_name(instruction.target())?,
-            Event::Text(text) if text.windows(3).any(|part| part == b"]]>") => {
+            Event::Text(text) if text.contains("]]>") => {
                 return Err("The sequence \"]]>\" is not allowed in text.".to_owned());
             }
             Event::DocType(_) => has_declarations = true,
             Event::GeneralRef(entity) => {
-                let character = entity.resolve_char_ref().map_err(|error| error.to_string())?;
-                let is_predefined = PREDEFINED_ENTITIES.iter().any(|name| **name == *entity);
+                let character = entity.resolve_char_ref().map_err(describe)?;
+                let is_predefined = PREDEFINED_ENTITIES.contains(&&*entity);
                 if character.is_none() && !is_predefined && !has_declarations {
                     return Err("An entity is not defined.".to_owned());
                 }
@@ -53,6 +53,11 @@ fn check_events(text: &str) -> Result<(), String> {
     }
 }
 
+/// Returns the cause of `error`, whose own message names only a category.
+fn describe(error: quick_xml::Error) -> String {
+    std::error::Error::source(&error).unwrap_or(&error).to_string()
+}
+
 fn check_tag(tag: &BytesStart<'_>) -> Result<(), String> {
     check_name(tag.name().into_inner())?;
     for (earlier, attribute) in tag.attributes().enumerate() {
@@ -60,8 +65,8 @@ fn check_tag(tag: &BytesStart<'_>) -> Result<(), String> {
         charge(EVENT_STEPS + earlier);
         let attribute = attribute.map_err(|error| error.to_string())?;
         check_name(attribute.key.into_inner())?;
-        let mut references = attribute.value.split(|byte| *byte == b'&').skip(1);
-        if attribute.value.contains(&b'<') || references.any(|rest| !rest.contains(&b';')) {
+        let mut references = attribute.value.split('&').skip(1);
+        if attribute.value.contains('<') || references.any(|rest| !rest.contains(';')) {
             return Err("An attribute value has an unescaped \"<\" or \"&\".".to_owned());
         }
     }
@@ -69,7 +74,8 @@ fn check_tag(tag: &BytesStart<'_>) -> Result<(), String> {
 }
 
 /// Checks the ASCII characters of the name of an element, an attribute or an instruction.
-fn check_name(name: &[u8]) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), String> {
+    let name = name.as_bytes();
     let may_start = |byte: &u8| byte.is_ascii_alphabetic() || matches!(byte, b'_' | b':' | 0x80..);
     let may_follow = |byte: &u8| may_start(byte) || matches!(byte, b'0'..=b'9' | b'-' | b'.');
     if name.first().is_some_and(may_start) && name.iter().all(may_follow) {

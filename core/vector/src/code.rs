@@ -77,7 +77,7 @@ fn rotate(vector: &[f32]) -> (f32, Vec<f32>) {
     values.resize(length, 0.0);
     let (window, mut state) = (1_usize << length.ilog2(), 0);
     for round in 0..ROTATION_ROUNDS {
-        for group in values.chunks_exact_mut(64) {
+        for group in values.as_chunks_mut::<64>().0 {
             let signs = next_random(&mut state);
             for (bit, value) in group.iter_mut().enumerate() {
                 *value = f32::from_bits(value.to_bits() ^ (((signs >> bit) as u32) << 31));
@@ -96,7 +96,7 @@ fn rotate(vector: &[f32]) -> (f32, Vec<f32>) {
 
 /// Returns a bit for each of `values`, which is set if it is negative.
 fn signs(values: &[f32]) -> impl Iterator<Item = u64> {
-    values.chunks_exact(64).map(|group| {
+    values.as_chunks::<64>().0.iter().map(|group| {
         group.iter().rev().fold(0, |word, value| word << 1 | u64::from(value.is_sign_negative()))
     })
 }

@@ -304,7 +304,7 @@ impl Checker<'_> {
     fn invalid_elements(&self, key: KeyId, elements: &[Atom]) -> [Option<Atom>; 3] {
         let mut sorted = elements.to_vec();
         sorted.sort_unstable();
-        let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let duplicate = sorted.array_windows().find(|[a, b]| a == b).map(|[a, _]| *a);
         let by = |wanted: Writer| {
             elements.iter().copied().find(|&value| self.versions.writer(key, value) == wanted)
         };

@@ -109,7 +109,7 @@ impl<'a> Decimal<'a> {
         nibbles.push(if self.is_negative { 0xd } else { 0xc });
         let mut payload = Vec::new();
         encode_unsigned(self.fraction.len() as u64, &mut |bytes| payload.extend_from_slice(bytes));
-        payload.extend(nibbles.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]));
+        payload.extend(nibbles.as_chunks().0.iter().map(|[high, low]| high << 4 | low));
         encode_extension(EXTENSION_DECIMAL, &payload, out);
     }
 }

@@ -3,6 +3,8 @@
 //! The encoding identifies a variant by its position and has no field names. New variants go at
 //! the end, and existing ones never change.
 
+use std::convert::Infallible;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -453,15 +455,17 @@ struct Appender<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appender<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         match bytes {
             // Most slices are the encodings of tags and small numbers.
             [byte] => self.0.push(*byte),
@@ -470,7 +474,7 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -507,17 +511,19 @@ mod tests {
 
     impl postcard::ser_flavors::Flavor for WriteCount {
         type Output = usize;
+        type PushError = Infallible;
+        type FinalizeError = Infallible;
 
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
             self.try_extend(&[byte])
         }
 
-        fn try_extend(&mut self, _: &[u8]) -> postcard::Result<()> {
+        fn try_extend(&mut self, _: &[u8]) -> Result<(), Infallible> {
             self.0 += 1;
             Ok(())
         }
 
-        fn finalize(self) -> postcard::Result<usize> {
+        fn finalize(self) -> Result<usize, Infallible> {
             Ok(self.0)
         }
     }

@@ -75,14 +75,8 @@ fn prepare(simulation: &mut Simulation, directory: &Path) -> std::io::Result<Pat
         name: variable("CARGO_PKG_NAME")?,
         version: variable("CARGO_PKG_VERSION")?,
     };
-    // Cargo builds the library into the directory of the test executable.
-    let library = std::env::current_exe()?
-        .with_file_name(format!("{DLL_PREFIX}{}{DLL_SUFFIX}", project.name.replace('-', "_")));
-    if !library.exists() {
-        let advice =
-            "use crate-type = [\"cdylib\", \"rlib\"], and put the test in the tests directory";
-        return Err(Error::other(format!("{} was not built: {advice}", library.display())));
-    }
+    let profile = profile_directory()?;
+    let library = find_library(&profile, &project.name)?;
     project.install(&library, directory)?;
     if let (Some(version), Some(relative)) = (&simulation.spec.upgrade_from, &simulation.previous) {
         let previous = Project {
@@ -90,10 +84,8 @@ fn prepare(simulation: &mut Simulation, directory: &Path) -> std::io::Result<Pat
             version: version.clone(),
             ..project.clone()
         };
-        let built = library
-            .ancestors()
-            .nth(3)
-            .map(|target| target.join("share").join(&project.name).join(version));
+        let built =
+            profile.parent().map(|target| target.join("share").join(&project.name).join(version));
         match built.filter(|built| built.exists()) {
             _ if previous.directory.exists() => {
                 let installed = previous.install(&library, directory)?;
@@ -119,15 +111,35 @@ fn prepare(simulation: &mut Simulation, directory: &Path) -> std::io::Result<Pat
 fn simulator() -> PathBuf {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
     let built = ["release", "debug"].map(|profile| target.join(profile).join("basalt-sim"));
-    let sibling = std::env::current_exe()
-        .ok()
-        .and_then(|test| Some(test.parent()?.with_file_name("basalt-sim")));
-    let dated = built
-        .into_iter()
-        .chain(sibling)
-        .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
-    let found = std::env::var_os("BASALT_SIM").map(PathBuf::from).or_else(|| Some(dated.max()?.1));
+    let sibling = profile_directory().ok().map(|profile| profile.join("basalt-sim"));
+    let chosen = std::env::var_os("BASALT_SIM").map(PathBuf::from);
+    let found = chosen.or_else(|| latest_file(built.into_iter().chain(sibling)));
     found.unwrap_or_else(|| "basalt-sim".into())
+}
+
+/// Returns the directory of the running test's profile, such as `target/debug`. Cargo puts the files
+/// of each compilation in `build/PACKAGE/HASH/out` below it.
+fn profile_directory() -> std::io::Result<PathBuf> {
+    let test = std::env::current_exe()?;
+    let profile = test.ancestors().nth(5).filter(|profile| test.starts_with(profile.join("build")));
+    profile.map(Path::to_owned).ok_or_else(|| Error::other("the test must be built by cargo"))
+}
+
+/// Returns the latest dynamic library of `package` below the directory of a profile.
+fn find_library(profile: &Path, package: &str) -> std::io::Result<PathBuf> {
+    let name = format!("{DLL_PREFIX}{}{DLL_SUFFIX}", package.replace('-', "_"));
+    let compilations = std::fs::read_dir(profile.join("build").join(package))?.flatten();
+    latest_file(compilations.map(|entry| entry.path().join("out").join(&name))).ok_or_else(|| {
+        let advice =
+            "use crate-type = [\"cdylib\", \"rlib\"], and put the test in the tests directory";
+        Error::other(format!("{name} was not built: {advice}"))
+    })
+}
+
+/// Returns the one of `paths` that was modified last, or `None` if none exists.
+fn latest_file(paths: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
+    let dated = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
+    dated.max().map(|(_, path)| path)
 }
 
 fn run_seeds(spec: &Path, seeds: Range<u64>, checks_determinism: bool) -> Result<(), String> {

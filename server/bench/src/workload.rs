@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use crate::report::LoadReport;
 
-pub trait Workload: Sync + Sized {
+pub(crate) trait Workload: Sync + Sized {
     type Options;
     const NAME: &'static str;
     /// The names of the kinds of operation, which are identified by their index.

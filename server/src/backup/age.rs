@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use age_core::format::{FILE_KEY_BYTES, Stanza, read, write};
 use age_core::primitives::{aead_decrypt, aead_encrypt, hkdf};
+use age_core::secrecy::ExposeSecret as _;
 use anyhow::{Context, Result, ensure};
 use basalt_core::backup::environment::{Cipher, Decrypted};
 use basalt_core::base::wire_struct;
@@ -140,7 +141,8 @@ impl Keys {
                 let secret = Some(identity.diffie_hellman(&share));
                 let secret = secret.filter(SharedSecret::was_contributory)?;
                 let key = wrapping_key(&share, &PublicKey::from(identity), &secret);
-                aead_decrypt(&key, FILE_KEY_BYTES, &stanza.body).ok()
+                let file_key = aead_decrypt(&key, FILE_KEY_BYTES, &stanza.body).ok()?;
+                Some(file_key.expose_secret().to_vec())
             })
         })
     }

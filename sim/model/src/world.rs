@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use basalt_jepsen::history::{Atom, Function, History, Outcome, Step};
 use basalt_jepsen::{CheckOptions, Model, check_list_append};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 use crate::client::{Client, Participant, Request, Response, TxnPhase};
 use crate::follower::{Follower, ReadIndex};

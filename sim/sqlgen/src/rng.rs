@@ -2,7 +2,7 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 /// A deterministic random number generator, defined by a seed and a stream number.
 pub struct SeededRng {

@@ -12,6 +12,7 @@ fn failure(simulation: Simulation) -> String {
 }
 
 #[test]
+#[expect(clippy::single_range_in_vec_init, reason = "each range belongs to one parameter")]
 fn every_kind_of_handler_works_under_faults() {
     Simulation::new()
         .seeds(0..2)

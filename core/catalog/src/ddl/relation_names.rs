@@ -11,6 +11,7 @@ use basalt_base::format::FormatVersion;
 use basalt_base::limits::NAME_BYTES_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_types::schema::TableDef;
+use basalt_types::text_format::truncate_utf8;
 
 use super::{SchemaOp, Tables, check_name, format3};
 use crate::catalog::Catalog;
@@ -126,20 +127,12 @@ fn object_name(table: &str, columns: &str, label: &str) -> String {
             second -= 1;
         }
     }
-    let (table, columns) = (truncate(table, first), truncate(columns, second));
+    let (table, columns) = (truncate_utf8(table, first), truncate_utf8(columns, second));
     if columns.is_empty() {
         format!("{table}_{label}")
     } else {
         format!("{table}_{columns}_{label}")
     }
-}
-
-/// Truncates `text` to at most `len` bytes at a character boundary.
-fn truncate(text: &str, mut len: usize) -> &str {
-    while !text.is_char_boundary(len) {
-        len -= 1;
-    }
-    &text[..len]
 }
 
 impl Catalog {

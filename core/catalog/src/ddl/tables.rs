@@ -340,7 +340,7 @@ impl Wire for Tables {
             }
             let mut own: Vec<&str> = names(&table).map(|(name, _)| name).collect();
             own.sort_unstable();
-            if own.windows(2).any(|pair| pair[0] == pair[1]) {
+            if own.array_windows().any(|[a, b]| a == b) {
                 return r.invalid("duplicate relation name within a table");
             }
             tables.put(table);

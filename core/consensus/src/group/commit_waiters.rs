@@ -73,8 +73,7 @@ impl CommitWaiters {
     /// commit. Only valid while this member is the leader, because its entries may otherwise have
     /// been overwritten.
     pub fn committed(&mut self, index: LogIndex) {
-        while self.waiting.front().is_some_and(|first| first.index <= index) {
-            let Some(first) = self.waiting.pop_front() else { break };
+        while let Some(first) = self.waiting.pop_front_if(|first| first.index <= index) {
             first.waiter.release(EntryOutcome::Committed);
         }
     }

@@ -835,8 +835,7 @@ impl Group {
             return out;
         }
         let mut number = None;
-        while self.held.front().is_some_and(|held| held.ticket <= ticket) {
-            let Some(held) = self.held.pop_front() else { break };
+        while let Some(held) = self.held.pop_front_if(|held| held.ticket <= ticket) {
             number = Some(held.number);
             out.extend(held.messages);
         }

@@ -204,8 +204,8 @@ impl Node {
     fn seeded_timeout(&self, term: u64, attempt: u64) -> usize {
         let mut input = [0u8; 32];
         let parts = [self.config.group.0, self.config.id.0, term, attempt];
-        for (chunk, part) in input.chunks_exact_mut(8).zip(parts) {
-            chunk.copy_from_slice(&part.to_le_bytes());
+        for (chunk, part) in input.as_chunks_mut().0.iter_mut().zip(parts) {
+            *chunk = part.to_le_bytes();
         }
         let span = self.config.election_ticks;
         let extra = xxh3_64_with_seed(&input, self.config.seed) % span as u64;

@@ -187,7 +187,7 @@ fn push_bound(subtype: SqlType, bound: &Bound, side: Side, key: &mut Vec<u8>) ->
 
 /// Returns whether the rows for two keys in one group may violate their constraint together.
 pub fn may_conflict(first: &[u8], second: &[u8]) -> bool {
-    let extents = |key| <[u8]>::chunks_exact(key, EXTENT_BYTES);
+    let extents = |key| <[u8]>::as_chunks::<EXTENT_BYTES>(key).0.iter();
     let [first, second] = [first, second].map(|key| key.get(GROUP_BYTES + 1..).unwrap_or_default());
     let [first, second] = [first, second].map(extents);
     first.zip(second).all(|(first, second)| {

@@ -102,7 +102,7 @@ fn numeric_hash(value: &Datum) -> Option<u64> {
     let mut bytes = Vec::new();
     binary_format::encode(SqlType::Numeric, value, &mut bytes).ok()?;
     let words: Vec<u16> =
-        bytes.chunks_exact(2).map(|of| u16::from_be_bytes([of[0], of[1]])).collect();
+        bytes.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word)).collect();
     let [_, weight, sign, _, digits @ ..] = &words[..] else { return None };
     if sign & SPECIAL == SPECIAL {
         return Some(PARTITION_SEED);
@@ -128,14 +128,13 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
         state[1] = state[1].wrapping_add(seed as u32);
         mix(&mut state);
     }
-    let mut blocks = bytes.chunks_exact(12);
-    for block in &mut blocks {
+    let (blocks, rest) = bytes.as_chunks();
+    for block in blocks {
         charge(20);
         add(&mut state, block);
         mix(&mut state);
     }
     // The low byte of the last word is reserved for the length.
-    let rest = blocks.remainder();
     let mut last = [0; 12];
     let (words, end) = rest.split_at(rest.len().min(8));
     last[..words.len()].copy_from_slice(words);
@@ -145,10 +144,9 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
     u64::from(state[1]) << 32 | u64::from(state[2])
 }
 
-fn add(state: &mut Lookup3State, block: &[u8]) {
-    for (word, bytes) in state.iter_mut().zip(block.chunks_exact(4)) {
-        let bytes = [bytes[0], bytes[1], bytes[2], bytes[3]];
-        *word = word.wrapping_add(u32::from_le_bytes(bytes));
+fn add(state: &mut Lookup3State, block: &[u8; 12]) {
+    for (word, bytes) in state.iter_mut().zip(block.as_chunks().0) {
+        *word = word.wrapping_add(u32::from_le_bytes(*bytes));
     }
 }
 

@@ -228,8 +228,8 @@ impl Automaton {
             }
             next.clear();
             let after = if self.direction == Direction::Forward { at + 1 } else { at - 1 };
-            for k in 0..current.list.len() {
-                let target = match self.nfa.state(current.list[k]) {
+            for &state in &current.list {
+                let target = match self.nfa.state(state) {
                     State::ByteRange { trans } if trans.matches_byte(bytes[byte]) => trans.next,
                     State::Sparse(sparse) => match sparse.matches_byte(bytes[byte]) {
                         Some(target) => target,

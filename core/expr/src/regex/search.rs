@@ -83,7 +83,7 @@ impl Search {
         budget.charge(text.string.len() as u64 / 8)?;
         let mut cache = self.leftmost_cache.borrow_mut();
         let input = Input::new(text.string).earliest(true);
-        let dfa = Some(self.leftmost.forward()).filter(|_| !self.has_lookarounds);
+        let dfa = (!self.has_lookarounds).then_some(self.leftmost.forward());
         match dfa.map(|dfa| dfa.try_search_fwd(cache.forward_mut(), &input)) {
             Some(Ok(found)) => Ok(found.is_some()),
             _ => self.automata.get(Direction::Forward)?.matches_anywhere(text, budget),
@@ -140,7 +140,7 @@ impl Search {
         let before = ScanProgress::capture(&cache);
         let input = Input::new(text.string).range(start..).anchored(Anchored::Yes);
         let input = input.earliest(self.prefers_short);
-        let dfa = Some(&self.ends).filter(|_| !self.has_lookarounds);
+        let dfa = (!self.has_lookarounds).then_some(&self.ends);
         let found = dfa.map(|dfa| dfa.try_search_fwd(&mut cache, &input));
         budget.charge(before.steps_since(&cache))?;
         let end = match found {

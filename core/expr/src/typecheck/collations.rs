@@ -307,9 +307,7 @@ pub fn check_sort_collation(ty: SqlType) -> SqlResult<()> {
 pub(super) fn collation_for(arg: &Expr) -> SqlResult<Expr> {
     let name = match (arg.ty(), arg.ty().collation()) {
         (SqlType::Unknown, _) => None,
-        (_, Some(collation)) => {
-            Some(&*collation.def().name).filter(|_| !collation.is_indeterminate())
-        }
+        (_, Some(collation)) => (!collation.is_indeterminate()).then_some(&*collation.def().name),
         (SqlType::Name, _) => Some("C"),
         (ty, None) => {
             ExprBuilder::collated_type(ty, Collation::database_default())?;

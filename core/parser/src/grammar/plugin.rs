@@ -80,7 +80,7 @@ fn timeout(cursor: &mut Cursor<'_>) -> SqlResult<Option<Duration>> {
             cursor.expect_keyword("TIMEOUT")?;
         }
         cursor.expect_token(&Token::Eq)?;
-        Ok(Some(cursor.seconds()?).filter(|_| !is_rollback))
+        Ok((!is_rollback).then_some(cursor.seconds()?))
     })?;
     cursor.expect_token(&Token::RParen)?;
     Ok(timeouts.into_iter().flatten().next_back())

@@ -67,24 +67,14 @@ impl Lowering<'_> {
         column: &Ident,
         options: Vec<sql::ColumnOptionDef>,
     ) -> SqlResult<Vec<ColumnOption>> {
-        let (mut lowered, mut has_equal_nulls) = (Vec::with_capacity(options.len()), false);
-        for sql::ColumnOptionDef { mut name, mut option } in options {
-            if let sql::ColumnOption::Comment(text) = &option {
-                if text == sentinels::NULLS_NOT_DISTINCT {
-                    has_equal_nulls = true;
-                    continue;
-                }
-                if let (Some(name), Some(ColumnOption::Identity { sequence, .. })) =
-                    (text.strip_prefix(sentinels::SEQUENCE), lowered.last_mut())
-                {
-                    *sequence = Some(name.to_owned());
-                    continue;
-                }
-            }
-            if let (true, sql::ColumnOption::Unique(unique)) =
-                (std::mem::take(&mut has_equal_nulls), &mut option)
+        let mut lowered = Vec::with_capacity(options.len());
+        for sql::ColumnOptionDef { mut name, option } in options {
+            if let sql::ColumnOption::Comment(text) = &option
+                && let Some(name) = text.strip_prefix(sentinels::SEQUENCE)
+                && let Some(ColumnOption::Identity { sequence, .. }) = lowered.last_mut()
             {
-                unique.nulls_distinct = sql::NullsDistinctOption::NotDistinct;
+                *sequence = Some(name.to_owned());
+                continue;
             }
             let mut option = self.column_option(column, option)?;
             if let (ColumnOption::Constraint(constraint), Some(name)) = (&mut option, &mut name) {
@@ -389,6 +379,7 @@ impl Lowering<'_> {
                 identity: identity(*generated_as),
                 options: identity_options(sequence_options.as_deref())?,
             },
+            O::GenericOptions { .. } => return Err(SqlError::unsupported("OPTIONS of a column")),
         })
     }
 
@@ -469,6 +460,9 @@ fn identity_options(list: Option<&[sql::SequenceOptions]>) -> SqlResult<Sequence
             S::Cache(value) => options.cache = Some(number(value)?),
             // sqlparser's flag is true for `NO CYCLE`.
             S::Cycle(no) => options.cycle = Some(!no),
+            S::DataType(_) | S::OwnedBy(_) => {
+                return Err(SqlError::unsupported("this option of an identity column"));
+            }
         }
     }
     Ok(options)

@@ -77,6 +77,8 @@ impl Lowering<'_> {
         let has_other_clause = insert.or.is_some()
             || insert.ignore
             || insert.overwrite
+            || insert.by_name
+            || insert.overriding.is_some()
             || !insert.assignments.is_empty()
             || insert.partitioned.is_some()
             || !insert.after_columns.is_empty()
@@ -123,9 +125,9 @@ impl Lowering<'_> {
             Some(sql::ConflictTarget::OnConstraint(name)) => {
                 Some(ConflictTarget::Constraint(Ident::printable(self.name(name)?.name)))
             }
-            Some(sql::ConflictTarget::Columns(columns)) => {
+            Some(sql::ConflictTarget::Columns { columns, predicate }) => {
                 let keys = self.idents(columns)?.into_iter().map(Expr::Identifier).collect();
-                Some(ConflictTarget::Index { keys, predicate: None })
+                Some(ConflictTarget::Index { keys, predicate: self.optional(predicate.as_mut())? })
             }
             None => match claim(&mut self.inserts.conflict_targets, insert) {
                 Some(mut target) => Some(ConflictTarget::Index {
@@ -168,8 +170,10 @@ impl Lowering<'_> {
             || update.output.is_some()
             || !update.order_by.is_empty()
             || update.limit.is_some()
+            || update.settings.is_some()
             || !update.table.joins.is_empty();
         unsupported(&[(has_other_clause, "this clause of UPDATE")])?;
+        reject(&[(update.on_cluster.is_some(), "ON CLUSTER")])?;
         Ok(Box::new(Update {
             table: self.target(&mut update.table.relation)?,
             assignments: self.assignments(&mut update.assignments)?,
@@ -192,8 +196,10 @@ impl Lowering<'_> {
             || delete.output.is_some()
             || !delete.order_by.is_empty()
             || delete.limit.is_some()
+            || delete.settings.is_some()
             || !target.joins.is_empty();
         unsupported(&[(has_other_clause, "this clause of DELETE")])?;
+        reject(&[(delete.on_cluster.is_some(), "ON CLUSTER")])?;
         Ok(Box::new(Delete {
             table: self.target(&mut target.relation)?,
             using: self.from(delete.using.get_or_insert_default())?,

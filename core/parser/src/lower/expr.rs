@@ -13,7 +13,7 @@ use sqlparser::ast::{
 };
 
 use super::{Lowering, at, reject, syntax_error, unsupported};
-use crate::sentinels::{self, EXCLUSIONS, call_sentinel, is_sentinel, sentinel_name};
+use crate::sentinels::{self, EXCLUSIONS, call_sentinel, sentinel_name};
 
 impl Lowering<'_> {
     pub fn expr(&mut self, expr: &mut E) -> SqlResult<Expr> {
@@ -124,14 +124,11 @@ impl Lowering<'_> {
                 let (left, op) = (self.boxed(left)?, operator(compare_op)?);
                 Expr::Quantified { left, op, all, right: self.boxed(right)? }
             }
-            E::InList { expr, list, negated } => {
-                if list.first().is_some_and(|first| is_sentinel(first, sentinels::LIST)) {
-                    list.remove(0);
-                }
+            E::In { expr, target: sql::InTarget::List(list), negated, global: false } => {
                 Expr::InList { expr: self.boxed(expr)?, list: self.exprs(list)?, negated: *negated }
             }
-            E::InSubquery { expr, subquery, negated } => {
-                let (expr, subquery) = (self.boxed(expr)?, self.query(subquery)?);
+            E::In { expr, target: sql::InTarget::Subquery(query), negated, global: false } => {
+                let (expr, subquery) = (self.boxed(expr)?, self.query(query)?);
                 Expr::InSubquery { expr, subquery, negated: *negated }
             }
             E::Between { expr, negated, low, high } => {

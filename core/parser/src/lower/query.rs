@@ -301,6 +301,9 @@ impl Lowering<'_> {
                     Ok(this.parts(name)?.remove(0))
                 })?)
             }
+            sql::JoinConstraint::UsingAlias(..) => {
+                return Err(SqlError::unsupported("an alias of JOIN … USING"));
+            }
             sql::JoinConstraint::Natural => JoinConstraint::Natural,
             sql::JoinConstraint::None => {
                 return Err(syntax_error("syntax error: a JOIN needs ON or USING")
@@ -439,7 +442,7 @@ fn check_table_clauses(factor: &sql::TableFactor) -> SqlResult<()> {
         partitions,
         json_path,
         sample,
-        index_hints,
+        index_directives,
         ..
     } = factor
     else {
@@ -453,7 +456,7 @@ fn check_table_clauses(factor: &sql::TableFactor) -> SqlResult<()> {
         || version.is_some()
         || *with_ordinality && args.is_none()
         || !partitions.is_empty()
-        || !index_hints.is_empty()
+        || !index_directives.is_empty()
         || json_path.is_some();
     unsupported(&[(has_other_clause, "this clause of a table in FROM")])
 }

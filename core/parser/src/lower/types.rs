@@ -21,7 +21,8 @@ impl Lowering<'_> {
         }
         let element = match ty {
             DataType::Custom(name, modifiers) => {
-                TypeName { modifiers: std::mem::take(modifiers), ..TypeName::new(self.name(name)?) }
+                let modifiers = modifiers.drain(..).map(modifier_text).collect();
+                TypeName { modifiers, ..TypeName::new(self.name(name)?) }
             }
             DataType::Interval { fields, precision } => TypeName {
                 interval_fields: fields.as_ref().map(|fields| fields.to_string().to_lowercase()),
@@ -52,6 +53,13 @@ impl Lowering<'_> {
             )));
         }
         Ok(TypeName { column: Some(column), ..TypeName::new(qualified_name(parts)?) })
+    }
+}
+
+fn modifier_text(modifier: sql::TypeModifier) -> String {
+    match modifier {
+        sql::TypeModifier::Identifier(name) => name.to_string(),
+        sql::TypeModifier::Number(text, _) | sql::TypeModifier::String(text) => text,
     }
 }
 

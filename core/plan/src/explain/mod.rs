@@ -188,8 +188,7 @@ impl<'p> Node<'p> {
         // A column's text contains that of its inputs, so it can double at each level of the plan.
         const COLUMN_BYTES_MAX: usize = 4096;
         for column in columns.iter_mut().filter(|column| column.len() > COLUMN_BYTES_MAX) {
-            let end = (0..=COLUMN_BYTES_MAX).rfind(|end| column.is_char_boundary(*end));
-            column.truncate(end.unwrap_or(0));
+            column.truncate(column.floor_char_boundary(COLUMN_BYTES_MAX));
             column.push_str("...");
         }
         let (notes, children) = (Vec::new(), Vec::new());

@@ -293,7 +293,7 @@ impl Graph {
             && condition.key_sides.is_some_and(|[a, b]| a != b)
             && is_key_compatible(left.ty(), right.ty())
             && is_key_compatible(right.ty(), left.ty());
-        Some([member(left)?, member(right)?]).filter(|_| is_transitive)
+        is_transitive.then_some([member(left)?, member(right)?])
     }
 
     /// Forms the equivalence classes, and adds the equalities that they imply to the conditions.

@@ -200,11 +200,8 @@ impl<'a> Pruner<'a> {
                 let Expr::Compare { op: CompareOp::Eq, left, right } = condition else {
                     return None;
                 };
-                let value = if is_same(left, key) {
-                    right
-                } else {
-                    Some(left).filter(|_| is_same(right, key))?
-                };
+                let value =
+                    if is_same(left, key) { right } else { is_same(right, key).then_some(left)? };
                 (is_fixed(value) && is_hashable(key.ty(), value.ty())).then(|| Expr::clone(value))
             })
         };

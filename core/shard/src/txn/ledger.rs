@@ -726,8 +726,7 @@ impl Ledger {
     /// commit index.
     pub fn undo_above(&mut self, index: LogIndex) {
         self.history.undo_above(index);
-        while self.undo.back().is_some_and(|(at, ..)| *at > index) {
-            let Some((_, id, before)) = self.undo.pop_back() else { break };
+        while let Some((_, id, before)) = self.undo.pop_back_if(|(at, ..)| *at > index) {
             self.put_record(id, before);
         }
     }

@@ -28,7 +28,7 @@ impl Statement<'_> {
             _ => false,
         };
         // One row can also have writes to the tables of global indexes.
-        writes.windows(2).any(|pair| pair[0].table == pair[1].table)
+        writes.array_windows().any(|[a, b]| a.table == b.table)
             && inserts()
             && self.side_effects.lockless_waits.get() < LOCKLESS_WAITS_MAX
     }

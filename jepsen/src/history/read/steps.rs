@@ -254,7 +254,7 @@ impl StepDecoder {
 
     fn transfer(&mut self, value: &[Atom], names: &SymbolTable) -> Result<(), String> {
         let field = |name: &str| {
-            let mut pairs = value.get(1..).unwrap_or(&[]).chunks_exact(2);
+            let mut pairs = value.get(1..).unwrap_or(&[]).as_chunks::<2>().0.iter();
             let pair = pairs.find(|pair| strip_sigils(&names.text(pair[0])) == name);
             pair.map_or_else(|| Err(format!("the transfer has no {name}")), |pair| scalar(pair[1]))
         };

@@ -228,7 +228,7 @@ impl<'p> NumberWriter<'p> {
             (true, true) => Some('<'),
             (true, false) => Some('-'),
             (false, true) => Some(' '),
-            (false, false) => Some(' ').filter(|_| !self.format.fill_mode),
+            (false, false) => (!self.format.fill_mode).then_some(' '),
         };
         self.out.extend(sign_char);
         self.sign_written = true;

@@ -223,7 +223,9 @@ fn pairs_from_array(args: &[Datum]) -> SqlResult<Pairs<'_>> {
         [length] if length % 2 == 1 => {
             Err(array_shape_error("array must have even number of elements"))
         }
-        [] | [_] | [_, 2] => Ok(parts.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()),
+        [] | [_] | [_, 2] => {
+            Ok(parts.as_chunks().0.iter().map(|[key, value]| (key, value)).collect())
+        }
         [_, _] => Err(array_shape_error("array must have two columns")),
         _ => Err(array_shape_error(WRONG_DIMENSIONS)),
     }

@@ -74,7 +74,7 @@ fn duplicate_key(suffix: &str) -> SqlError {
 
 fn object(args: &[Datum]) -> SqlResult<Datum> {
     let (mut members, mut keys) = (Vec::<String>::new(), BTreeSet::new());
-    for pair in args[2..].chunks_exact(2) {
+    for pair in args[2..].as_chunks::<2>().0 {
         let Datum::Text(key) = &pair[0] else {
             let message = "null value not allowed for object key";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));

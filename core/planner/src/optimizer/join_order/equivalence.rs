@@ -103,7 +103,7 @@ impl Classes {
         // Two columns of one input would not be equal before a join has compared both.
         classes.retain(|class| {
             class.len() <= MEMBERS_MAX
-                && class.windows(2).all(|pair| owners[pair[0].0] != owners[pair[1].0])
+                && class.array_windows().all(|[a, b]| owners[a.0] != owners[b.0])
         });
         // A column that is compared as two different types is in two classes.
         let columns: Vec<usize> = classes.iter().flatten().map(|(column, _)| *column).collect();

@@ -314,7 +314,7 @@ impl CatalogChange {
 
     /// Returns the object that `request` has created or replaced, or `None` if there is none.
     fn created(&self, request: &DdlRequest) -> Option<Address> {
-        let catalog = Some(&self.after.catalog).filter(|_| !self.ops.is_empty())?;
+        let catalog = (!self.ops.is_empty()).then_some(&self.after.catalog)?;
         let of_type = |name: &ObjectName| catalog.types.get(&name.schema, &name.name);
         Some(match request {
             DdlRequest::CreateIndex(index) => {
