@@ -28,7 +28,7 @@ CLINIC_READERS = {
     "@databases/pg-schema-introspect": ["@databases/pg-schema-introspect@5.0.0"],
     "@immich/sql-tools": ["@immich/sql-tools@0.8.1"],
     "@mikro-orm/entity-generator": [
-        f"@mikro-orm/{name}@7.3.1" for name in ["core", "entity-generator", "postgresql"]
+        f"@mikro-orm/{name}@7.2.16" for name in ["core", "entity-generator", "postgresql"]
     ],
     "pg-diff-api/src/api/CompareApi.js": ["pg-diff-api@1.4.1"],
 }

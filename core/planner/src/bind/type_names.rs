@@ -1,6 +1,6 @@
 //! Resolution of built-in type names and type modifiers.
 
-use basalt_ast::{QualifiedName, TypeName};
+use basalt_ast::{Expr, QualifiedName, TypeName, Value};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
 use basalt_types::bit_string::BITS_MAX;
@@ -30,6 +30,24 @@ pub fn resolve(ty: &TypeName) -> SqlResult<(SqlType, i32)> {
         Some(array) => Ok((array, typmod)),
         None => Err(SqlError::unsupported(format_args!("type {}[]", element.sql_name()))),
     }
+}
+
+/// Returns the type to cast `value` to in place of `ty`, if `text` stands for `ty` in the system
+/// catalogs and `value` is NULL or a column that has this type already. Tools write such casts to
+/// get the same columns from each version of PostgreSQL.
+pub fn stand_in(value: &Expr, value_type: SqlType, ty: &TypeName) -> Option<TypeName> {
+    let value_type = value_type.with_collation(None);
+    let is_array = match (ty.name.schema.as_deref(), ty.name.name.as_str()) {
+        (Some(super::CATALOG_SCHEMA), "aclitem" | "pg_node_tree") => ty.is_array,
+        (Some(super::CATALOG_SCHEMA), "anyarray") => value_type != SqlType::Text,
+        _ => return None,
+    };
+    let text = if is_array { SqlType::Text.array()? } else { SqlType::Text };
+    let is_unchanged = match value {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => value_type == text,
+        other => matches!(other, Expr::Value(Value::Null, _)),
+    };
+    is_unchanged.then(|| TypeName { name: QualifiedName::built_in("text"), is_array, ..ty.clone() })
 }
 
 fn numeric(precision: u64, scale: i64) -> SqlResult<i32> {

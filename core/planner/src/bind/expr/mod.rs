@@ -114,7 +114,8 @@ impl Binder<'_> {
                     ast::Expr::Array(_) => self.array_in_cast(expr, data_type, at)?,
                     _ => self.expr(expr, at)?,
                 };
-                let cast = self.cast(input, data_type);
+                let stand_in = type_names::stand_in(expr, input.ty(), data_type);
+                let cast = self.cast(input, stand_in.as_ref().unwrap_or(data_type));
                 let cast = cast.map_err(|error| self.with_position(error, expr.span()))?;
                 self.record_conversion(expr, cast.ty());
                 Ok(cast)
