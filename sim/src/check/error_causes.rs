@@ -82,6 +82,8 @@ const TOO_OLD: &str = "snapshot too old";
 const HIDDEN_WRITER: &str = "\" was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
+/// The interval at which an instance with a full disk measures its free space, whatever the timeouts.
+const FREE_SPACE_AGE_NS: u64 = 500_000_000;
 
 /// The number of messages in a row after which every instance knows of a change.
 const SPREAD_HOPS: u64 = 20;
@@ -483,7 +485,13 @@ impl ErrorCauses {
             "08007" if !is_slow && !is_commit_interrupted() => {
                 is_disturbed && self.is_cut_off(&participants, waiting)
             }
-            "53100" => has_struck(&[FaultKind::DiskFull]),
+            "53100" => {
+                let from_ns = during.from_ns.saturating_sub(FREE_SPACE_AGE_NS);
+                let earlier = RequestRecord { from_ns, ..request.clone() };
+                let (log, kinds) = (&self.disturbances, [FaultKind::DiskFull]);
+                self.is_disturbed(&earlier, code, &participants)
+                    && log.has_struck(&kinds, &participants, during.until_ns)
+            }
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
             "53200" if request.workload == Feature::Backup && error.contains("too little free") => {

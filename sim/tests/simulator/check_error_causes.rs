@@ -230,6 +230,8 @@ fn only_a_failing_disk_explains_disk_errors() {
     assert!(accepts(&causes, &[failed(11, WRITE, "53100")]));
     assert!(!accepts(&causes, &[failed(11, WRITE, "58030")]));
     assert!(!accepts(&causes, &[failed(20, WRITE, "53100")]));
+    causes.grace_ns = SECOND_NS / 2;
+    assert_eq!([12, 13].map(|at| accepts(&causes, &[failed(at, WRITE, "53100")])), [true, false]);
 }
 
 #[test]
