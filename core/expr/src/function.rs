@@ -226,10 +226,18 @@ pub fn is_polymorphic_io(name: &str) -> bool {
 
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
-    let versions = functions::collated_case::ROWS.iter().chain(functions::regexp::ASCII_ROWS);
-    let found = all().chain(versions).chain(of_extensions()).find(|f| f.oid == oid);
+    static BY_OID: LazyLock<BTreeMap<u32, &Function>> = LazyLock::new(index_by_oid);
     let listed_oid = oid.checked_sub(functions::regexp::ASCII_OID_OFFSET);
-    found.or_else(|| functions::c_locale::version_of(listed_oid?))
+    BY_OID.get(&oid).copied().or_else(|| functions::c_locale::version_of(listed_oid?))
+}
+
+fn index_by_oid() -> BTreeMap<u32, &'static Function> {
+    let versions = functions::collated_case::ROWS.iter().chain(functions::regexp::ASCII_ROWS);
+    let mut index = BTreeMap::new();
+    for function in all().chain(versions).chain(of_extensions()) {
+        index.entry(function.oid).or_insert(function);
+    }
+    index
 }
 
 #[cfg(test)]
