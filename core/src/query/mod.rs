@@ -16,6 +16,16 @@
 //! It runs again only after a conflict, once its [`side_effects`](statement::side_effects) have
 //! been rolled back. A large query starts [`streaming`](local::streaming) its rows before it ends.
 //! A [`long_text`](planning::long_text) is planned in time slices.
+//!
+//! The paths share these modules:
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`statement`] | a statement that is ready to execute, and its catalog |
+//! | [`functions`] | the built-in functions and system views that need the instance |
+//! | [`sequences`] | `nextval` and the other sequence functions |
+//! | [`write_size`] | the prediction that a statement's changes will not fit in memory |
+//! | [`commit`] | `COMMIT`: the deferred checks, and then the commit protocol |
 
 pub mod commit;
 pub mod distributed;

@@ -10,6 +10,7 @@
 //! | [`row_stream`] | sending rows to the destination |
 //! | [`handover`] | the change of owner in both logs and in the ring |
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
+//! | [`founding`] | the initial assignment of a tier's buckets |
 //!
 //! Transactions [wait](crate::txn::locks::migration_gate) for a handover, and are throttled if they
 //! outpace the copy. The [global tables](crate::txn::remote::global_copies) are copied by a

@@ -1,10 +1,20 @@
 //! The persistence of the instance's two Raft [replicas](crate::replicas).
 //!
-//! Both groups write to one WAL ([`persist`](self::state::persist)).
-//! [`log_compaction`] decides when a [`snapshot`] replaces a prefix of a log, and [`catch_up`]
-//! serves lagging followers from the WAL, and [`log_replay`] a restarted replica itself.
-//! [`cold_maintenance`] starts the background work on cold tables, and [`cold_repair`] replaces
-//! their damaged files. [`memory_limits`] stops a follower whose memory cannot hold the rows.
+//! Raft itself is in [`basalt_consensus`]. Both groups write to one WAL.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`persist`](self::state::persist) | appending the Raft state of both groups to the WAL |
+//! | [`snapshot`] | creating, sending and installing snapshots |
+//! | [`log_compaction`] | the decision when a snapshot replaces a prefix of a log |
+//! | [`checkpoint`] | `CHECKPOINT`, which makes every online replica write a snapshot |
+//! | [`catch_up`] | serving lagging followers from the WAL |
+//! | [`log_replay`] | replaying the WAL after a restart |
+//! | [`copy_rate`] | the rate limit of snapshot transfers and bucket migrations |
+//! | [`arbiter`] | running the witnesses of an arbiter |
+//! | [`cold_maintenance`] | starting the background work on cold tables |
+//! | [`cold_repair`] | replacing the damaged files of cold tables |
+//! | [`memory_limits`] | stopping a follower whose memory cannot hold the rows |
 //!
 //! # Invariants
 //!
