@@ -62,6 +62,9 @@ pub fn parse(
     let mut parser = BlockParser { body, next: 0..0, end: 0, block: Block::default() };
     parser.advance();
     let is_valid = parser.statements(&options.to_string()).is_some();
+    // No `DO` in PL/pgSQL can have these statements, so its errors would be misleading.
+    let is_own = |step: &BlockStep| matches!(step.kind, StepKind::Let(_) | StepKind::Return);
+    let must_be_block = must_be_block || parser.block.steps.iter().any(is_own);
     if !is_valid && must_be_block {
         let message = match parser.peek() {
             "" => "syntax error at end of input".to_owned(),
@@ -71,10 +74,8 @@ pub fn parse(
             "This block can have only LET, IF, RETURN QUERY, INSERT, UPDATE and DELETE.",
         ));
     }
-    let block = parser.block;
-    let is_own = |step: &BlockStep| matches!(step.kind, StepKind::Let(_) | StepKind::Return);
-    let is_block = must_be_block || block.param_count > 0 || block.steps.iter().any(is_own);
-    Ok((is_valid && is_block).then_some(block))
+    let is_block = must_be_block || parser.block.param_count > 0;
+    Ok((is_valid && is_block).then_some(parser.block))
 }
 
 struct BlockParser<'a> {

@@ -187,10 +187,13 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
         let name = &call.name;
+        let is_string =
+            |key: &ast::OrderByExpr| matches!(key.expr, ast::Expr::Value(Value::String(_), _));
         let built_in = match (name.name.as_str(), call.args.exprs.len()) {
             ("total", 1) => "sum",
+            // `f(x ORDER BY y, ';')` has a misplaced separator, and must remain an error.
+            ("group_concat", 1) if call.args.order.iter().any(is_string) => return Ok(None),
             ("group_concat", 1 | 2) => "string_agg",
-            // `string_agg(x ORDER BY y, ';')` has a misplaced separator, and must remain an error.
             ("string_agg", 1) if call.args.order.is_empty() => "string_agg",
             _ => return Ok(None),
         };
@@ -532,6 +535,14 @@ fn unused_name(block: &Block) -> String {
 /// Adds the variable `name` to `names`, of which the first `outer_count` are declared outside the
 /// innermost `IF`. Any variable of that name in the same scope is renamed to `unused`.
 fn declare(name: &str, names: &mut Vec<String>, outer_count: usize, unused: &str) -> SqlResult<()> {
+    // A variable takes precedence over the column, so `bucket_id = bucket_id` would always be true.
+    if name == BUCKET_ID {
+        let message =
+            format!("variable name \"{name}\" conflicts with a column of all sharded tables");
+        return Err(
+            SqlError::new(SqlState::AmbiguousColumn, message).with_hint("Rename the variable.")
+        );
+    }
     match names.iter().position(|known| known == name) {
         // The new value would be lost at `END IF`, although the statement looks like an assignment.
         Some(at) if at < outer_count => {

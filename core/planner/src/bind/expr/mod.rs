@@ -307,6 +307,13 @@ impl Binder<'_> {
             if let Some(value) = self.outer_system_column(system_column) {
                 return value;
             }
+            let has_table = |scope: &Scope| scope.table(None, &table_name).is_some();
+            if schema.is_none()
+                && self.outer.iter().any(|outer| has_table(&outer.scope))
+                && let Some(value) = self.computed_field(table, name, at)?
+            {
+                return Ok(value);
+            }
             let [row @ .., _] = parts else {
                 return Err(SqlError::internal("qualified name has too few parts"));
             };
