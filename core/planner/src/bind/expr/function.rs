@@ -497,7 +497,7 @@ impl Binder<'_> {
         for arg in &arguments.exprs {
             args.push(self.expr(arg, at)?);
         }
-        let mut args = self.visible_arguments(name, args)?;
+        let mut args = self.visible_arguments(name, to_positional(arguments, &name.name, args)?)?;
         for key in &call.within_group {
             args.push(self.expr(&key.expr, at)?);
         }

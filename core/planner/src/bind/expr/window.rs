@@ -23,6 +23,7 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
 use basalt_types::SqlType;
 
+use super::arguments::to_positional;
 use crate::bind::query::sort_key;
 use crate::bind::{Binder, ExprBinder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
@@ -175,10 +176,7 @@ impl Binder<'_> {
         if call.filter.is_some() {
             return reject("FILTER is not implemented for non-aggregate window functions");
         }
-        let mut args = Vec::with_capacity(arguments.exprs.len());
-        for arg in &arguments.exprs {
-            args.push(self.expr(arg, at)?);
-        }
+        let mut args = to_positional(arguments, &name.name, self.exprs(&arguments.exprs, at)?)?;
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
         let (function, _) = resolve_window(&name.name, &types)?;
         self.convert_arguments(function, &name.name, &mut args)?;
