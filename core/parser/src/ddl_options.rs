@@ -8,6 +8,7 @@ use basalt_types::schema::Engine;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
+use crate::grammar::parameter_list;
 use crate::table_ast::{OnCommit, TableStmt};
 use crate::token_cursor::Cursor;
 
@@ -38,7 +39,10 @@ pub fn parse(cursor: &mut Cursor<'_>, base: TableStmt) -> SqlResult<DdlStmt> {
     if let TableStmt::CreateTable(create) = &mut ddl.base {
         if cursor.consume_keyword("USING") {
             ddl.engine = Some(engine(cursor)?);
-            // PostgreSQL puts `USING` before `ON COMMIT`.
+            // PostgreSQL puts `USING` before `WITH` and `ON COMMIT`.
+            if create.parameters.is_empty() && cursor.consume_keyword("WITH") {
+                create.parameters = parameter_list(cursor)?;
+            }
             create.on_commit = create.on_commit.or_else(|| on_commit(cursor));
         }
         if cursor.consume_keyword("DISTRIBUTED") {

@@ -40,6 +40,7 @@ use std::ops::Range;
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::tokenizer::Token;
 
+pub use self::alter_table::parameter_list;
 use crate::ast::Stmt;
 use crate::ddl_options;
 use crate::table_ast::TableStmt;

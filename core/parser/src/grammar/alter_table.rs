@@ -133,7 +133,7 @@ pub(super) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Parame
 }
 
 /// Parses `(name [= value], …)`. A parameter without a value is `true`.
-pub(super) fn parameter_list(cursor: &mut Cursor<'_>) -> SqlResult<Vec<StorageParameter>> {
+pub fn parameter_list(cursor: &mut Cursor<'_>) -> SqlResult<Vec<StorageParameter>> {
     cursor.expect_token(&Token::LParen)?;
     let parameters = cursor.list(|cursor| {
         let mut name = cursor.name()?;

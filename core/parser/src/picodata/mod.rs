@@ -11,6 +11,7 @@
 //! | `ON CONFLICT DO FAIL`, `INDEXED BY name` | nothing |
 //! | `ASC` and `DESC` in a primary key, the tuning parameters of tables and indexes | nothing |
 //! | `CREATE PROCEDURE` without `LANGUAGE` | `LANGUAGE sql` |
+//! | `BEGIN ATOMIC statement END` | a semicolon after the statement |
 //! | `CREATE PROCEDURE IF NOT EXISTS` | a flag of the statement |
 //! | `DO` with `LET`, `RETURN QUERY` or parameters | a [`block`] |
 //!
@@ -25,6 +26,7 @@ use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::Charging;
+use basalt_types::schema::Engine;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub use self::block::{Block, BlockStep, StepKind};
@@ -120,11 +122,16 @@ pub fn finish(stmt: &mut Stmt, clauses: &mut Clauses) -> SqlResult<()> {
                 .with_hint("Use the setting of the same name."));
         }
         Stmt::Ddl(ddl) => {
-            if let TableStmt::CreateIndex(create) = &mut ddl.base {
-                let count = create.parameters.len();
-                create.parameters.retain(|(name, _)| !TUNING_PARAMETERS.contains(&name.as_str()));
-                clauses.needs_format_4 |= create.parameters.len() < count;
-            }
+            let parameters = match &mut ddl.base {
+                TableStmt::CreateIndex(create) => &mut create.parameters,
+                TableStmt::CreateTable(create) if ddl.engine == Some(Engine::Vinyl) => {
+                    &mut create.parameters
+                }
+                _ => return Ok(()),
+            };
+            let count = parameters.len();
+            parameters.retain(|(name, _)| !TUNING_PARAMETERS.contains(&name.as_str()));
+            clauses.needs_format_4 |= parameters.len() < count;
         }
         Stmt::Definition(definition, _) => match &mut **definition {
             Definition::Function(FunctionStmt::Create(create)) => {
@@ -181,10 +188,11 @@ impl Translator {
     }
 
     fn statement(&mut self) {
+        let creates_procedure = self.has_words(0, &["CREATE", "PROCEDURE"]);
         if self.has_words(0, &["DO", "LANGUAGE", "SQL"]) {
             self.clauses.is_block = true;
             self.remove(1..3);
-        } else if self.has_words(0, &["CREATE", "PROCEDURE"]) {
+        } else if creates_procedure {
             self.procedure();
         }
         let creates_table =
@@ -196,9 +204,10 @@ impl Translator {
                 self.remove(at..at + 3);
             } else if creates_table && self.has_words(at, &["PRIMARY", "KEY"]) {
                 self.key_order(at + 2);
-            } else if creates_table && self.has_words(at, &["USING", "VINYL", "WITH"]) {
-                self.tuning_parameters(at + 2);
             }
+        }
+        if creates_procedure {
+            self.atomic_body();
         }
     }
 
@@ -224,6 +233,18 @@ impl Translator {
         }
     }
 
+    /// Ends the last statement of a `BEGIN ATOMIC` body with a semicolon, if it has none.
+    fn atomic_body(&mut self) {
+        let all = || 0..self.tokens.len();
+        let Some(begin) = all().find(|at| self.has_words(*at, &["BEGIN", "ATOMIC"])) else {
+            return;
+        };
+        let end = all().rfind(|at| self.has_words(*at, &["END"])).filter(|end| *end > begin + 2);
+        if let Some(end) = end.filter(|end| !self.is(end - 1, &Token::SemiColon)) {
+            self.edits.push((end..end, vec![Token::SemiColon]));
+        }
+    }
+
     /// Translates the action of the `ON CONFLICT` that starts at `on`.
     fn conflict_action(&mut self, on: usize) {
         let action = self.after_list(on + 2).unwrap_or(on + 2);
@@ -243,15 +264,6 @@ impl Translator {
             if self.is_any(at, &["ASC", "DESC"]) {
                 self.remove(at..at + 1);
             }
-        }
-    }
-
-    /// Removes the `WITH` clause at `with` if it has only [`TUNING_PARAMETERS`].
-    fn tuning_parameters(&mut self, with: usize) {
-        let Some(end) = self.after_list(with + 1) else { return };
-        let starts_item = |at: &usize| *at == with + 2 || self.is(at - 1, &Token::Comma);
-        if (with + 2..end).filter(starts_item).all(|at| self.is_any(at, &TUNING_PARAMETERS)) {
-            self.remove(with..end);
         }
     }
 }
