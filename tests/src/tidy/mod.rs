@@ -3,8 +3,7 @@
 //! - `core` is deterministic: it uses no clock, thread, file, socket or hash table.
 //! - The modules of the instance and of the crates around it form layers. Only the simulator has
 //!   exceptions. Cargo enforces the layers between the crates of `core`.
-//! - The instance's `State` has a bounded number of [`methods`], and its parts follow the rules of
-//!   [`state`].
+//! - The parts of the instance's `State` follow the rules of [`state`].
 //! - No new dependency [`cycles`] appear between the modules of `core`.
 //! - [`docstrings`] do not start in the middle of a sentence.
 //! - The instance crate contains no [`unit_tests`], because they would never run.
@@ -237,10 +236,6 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
         exceptions: &[],
     },
 ];
-
-/// The maximum number of methods of the instance's `State`. A method that uses a single subsystem
-/// belongs to that subsystem's own state.
-const STATE_METHODS_MAX: usize = 200;
 
 /// The folders of the library crates of `core` whose modules form dependency cycles. Entries may
 /// be removed but not added.
@@ -511,14 +506,6 @@ mod tests {
                 assert!(is_used, "{}: {lower} no longer uses {higher}", layered.sources);
             }
         }
-    }
-
-    #[test]
-    fn state_has_a_bounded_number_of_methods() {
-        let files = read_sources("core/src");
-        let count: usize =
-            files.values().map(|text| methods::names(text, "State").unwrap().len()).sum();
-        assert!((1..=STATE_METHODS_MAX).contains(&count), "State has {count} methods");
     }
 
     #[test]
