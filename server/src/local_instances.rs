@@ -68,10 +68,18 @@ pub fn is_local(peer: &HostPort) -> bool {
     !loopback_addresses(peer).is_empty()
 }
 
-/// Returns the text of an error for `peers` of which none has a link. It names an address that has
-/// one, if there is any. Returns `None` if no peer is local.
+/// Returns the text of an error for `peers` of which none has a usable link. It names the path that
+/// makes a link unsafe, or else an address that has a link, if there is any. Returns `None` if no
+/// peer is local.
 pub fn describe_absence(peers: &[HostPort]) -> Option<String> {
     let peer = peers.iter().find(|peer| is_local(peer))?;
+    let shared_path = |address| first_shared(&directory()?, &target(&directory()?, address)?);
+    if let Some(path) = peers.iter().flat_map(loopback_addresses).find_map(shared_path) {
+        let path = path.display();
+        return Some(format!(
+            "the secret of the local instance is not used, because other users have access to {path}"
+        ));
+    }
     let other = directory().and_then(|directory| {
         let names = fs::read_dir(&directory).ok()?.flatten().map(|entry| entry.file_name());
         let addresses = names.filter_map(|name| name.to_str()?.parse::<SocketAddr>().ok());
@@ -114,9 +122,18 @@ fn link(directory: &Path, address: SocketAddr, secret_file: &Path) -> io::Result
 }
 
 fn follow(directory: &Path, address: SocketAddr) -> Option<PathBuf> {
-    let file = directory.join(address.to_string()).canonicalize().ok()?;
+    target(directory, address).filter(|file| first_shared(directory, file).is_none())
+}
+
+/// Returns the file that the link of `address` points to, whether or not it can be trusted.
+fn target(directory: &Path, address: SocketAddr) -> Option<PathBuf> {
+    directory.join(address.to_string()).canonicalize().ok()
+}
+
+/// Returns the first of a link's `directory` and its target `file` that is not private.
+fn first_shared(directory: &Path, file: &Path) -> Option<PathBuf> {
     let is_trusted = |path: &Path| path.metadata().is_ok_and(|metadata| is_private(&metadata));
-    (is_trusted(directory) && is_trusted(&file)).then_some(file)
+    [directory, file].into_iter().find(|path| !is_trusted(path)).map(Path::to_owned)
 }
 
 /// Returns whether a file belongs to this process's user, and no other user has access to it.

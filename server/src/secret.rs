@@ -127,18 +127,38 @@ fn secret_to_copy(options: &ServerOptions, local_copy: &Path) -> Result<Option<P
     let confirmed_file =
         |peer: &HostPort| local_instances::secret_file(peer).filter(|file| accepts(peer, file));
     if local_copy.exists() {
+        // The files are compared first, so that an ordinary restart waits for no peer.
+        let differs = |file: PathBuf| std::fs::read(file).ok() != std::fs::read(local_copy).ok();
+        let refusal = |peer| {
+            let may_refuse = local_instances::secret_file(peer).is_some_and(differs);
+            let file = may_refuse.then(|| confirmed_file(peer)).flatten()?;
+            (!accepts(peer, local_copy)).then_some((peer, file))
+        };
+        let Some((peer, file)) = options.peers.iter().find_map(refusal) else { return Ok(None) };
         if instance_options::instance_directories(&options.data_dir).next().is_some() {
+            tracing::warn!(
+                %peer,
+                "--peer is in another cluster: this instance stays in its own; to join the peer's \
+                 cluster, start with an empty --data-dir"
+            );
             return Ok(None);
         }
         // An earlier start without --peer may have generated the copy and then failed, for example
         // because its port was in use. No peer would ever accept that secret.
-        let replacement = |peer| confirmed_file(peer).filter(|_| !accepts(peer, local_copy));
-        return Ok(options.peers.iter().find_map(replacement));
+        return Ok(Some(file));
     }
+    let mut is_waiting = false;
     let deadline = Instant::now() + LOCAL_PEER_TIMEOUT;
     while options.peers.iter().any(local_instances::is_local) && Instant::now() < deadline {
         if let Some(file) = options.peers.iter().find_map(confirmed_file) {
             return Ok(Some(file));
+        }
+        if !std::mem::replace(&mut is_waiting, true) {
+            let timeout_s = LOCAL_PEER_TIMEOUT.as_secs();
+            tracing::info!(
+                timeout_s,
+                "no local instance is running at --peer: waiting for it to start"
+            );
         }
         std::thread::sleep(LOCAL_PEER_POLL_INTERVAL);
     }

@@ -414,6 +414,33 @@ def test_instance_joins_after_a_first_start_that_found_its_port_in_use(tmp_path)
             wait_until(lambda: "2 of 2 online" in local_status(tmp_path, f":{port}"))
 
 
+def test_instance_that_was_first_started_without_its_peer_reports_that(tmp_path):
+    port, other = free_ports(2)
+    second = f"run --data-dir second --listen :{other} {ANY_PORTS}"
+    with servers(tmp_path, second):
+        wait_until(lambda: "1 of 1 online" in local_status(tmp_path, f":{other}"))
+    with servers(tmp_path, f"run --listen :{port} {ANY_PORTS}"):
+        wait_until(lambda: "1 of 1 online" in local_status(tmp_path, f":{port}"))
+        with servers(tmp_path, f"{second} --peer :{port}"):
+            wait_until(lambda: "--peer is in another cluster" in (tmp_path / "1.log").read_text())
+
+
+def test_instance_reports_that_it_waits_for_its_local_peer(tmp_path):
+    (port,) = free_ports(1)
+    with servers(tmp_path, f"run --listen :0 --peer :{port} {ANY_PORTS}"):
+        wait_until(lambda: "waiting for it to start" in (tmp_path / "1.log").read_text())
+
+
+def test_command_names_the_path_whose_permissions_keep_it_from_using_a_secret(tmp_path):
+    (port,) = free_ports(1)
+    with servers(tmp_path, f"run --data-dir first --listen :{port} {ANY_PORTS}"):
+        wait_until(lambda: "1 of 1 online" in local_status(tmp_path, f":{port}"))
+        for name in ("first/cluster.secret", ".local/state/basalt/instances"):
+            (tmp_path / name).chmod(0o755)
+            error = basalt(tmp_path, "status", f"--peer=:{port}").stderr
+            assert re.search(f"other users have access to .*/{name};", error), error
+
+
 def test_clusters_on_one_port_of_two_loopback_addresses_have_their_own_secrets(tmp_path):
     (port,) = free_ports(1)
     first, second, unused = (f"127.0.0.{host}:{port}" for host in (1, 2, 3))
