@@ -179,6 +179,23 @@ fn a_batch_that_reads_other_rows_validates_them_after_the_prepares() {
 }
 
 #[test]
+fn a_share_that_needs_several_log_entries_is_prepared_by_a_separate_request() {
+    let mut bank = Bank::new();
+    let ([a, b], world) = (bank.ids, &mut bank.world);
+    let set = "update account set balance = balance + 1, note = repeat('x', n) where id =";
+    let function = format!(
+        "create function annotate(a int, b int, n int) returns bigint language plpgsql as $$
+         declare x bigint; begin {set} a returning balance into x; {set} b; return x; end $$"
+    );
+    let call = |bytes: usize| format!("select annotate({a}, {b}, {bytes})");
+    let column = "alter table account add note text";
+    world.expect(0, A, &[(column, "ALTER"), (&function, "CREATE"), (&call(1), "103")]);
+    let sent = requests(world, &call(300_000), "104");
+    assert!(sent.contains(&"batch and prepare") && sent.contains(&"prepare"), "{sent:?}");
+    bank.expect_balances(104);
+}
+
+#[test]
 fn a_timeout_during_the_commit_is_not_reported() {
     let mut bank = Bank::new();
     bank.world.nodes[2].write_time = 100 * MS;

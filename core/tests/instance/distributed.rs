@@ -376,6 +376,31 @@ fn read_fails_after_bucket_with_own_writes_migrates() {
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
 }
 
+/// Inserts a row on each of `sets` replica sets, and migrates the first row before the commit. The
+/// table has no primary key, so the inserts read nothing that validation could find outdated.
+fn migrate_blind_write(sets: usize) {
+    let mut world = replica_sets(2);
+    let create = "create table history (id int) distributed by (id)";
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER")]);
+    world.expect(0, A, &[(create, "CREATE TABLE"), ("begin", "BEGIN")]);
+    let ids = one_account_per_set(&world, sets);
+    for id in &ids {
+        world.expect(0, A, &[(&format!("insert into history values ({id})"), "INSERT 0 1")]);
+    }
+    move_bucket(&mut world, bucket_of(ids[0]), GroupId(2));
+    world.expect(0, A, &[("commit", "40001"), ("select from history", "SELECT 0")]);
+}
+
+#[test]
+fn commit_fails_after_bucket_with_blind_writes_migrates() {
+    migrate_blind_write(1);
+}
+
+#[test]
+fn prepare_fails_after_bucket_with_blind_writes_migrates() {
+    migrate_blind_write(2);
+}
+
 /// Checks that a scan does not return a deleted row when two replica sets swap buckets during the
 /// scan. Their bucket counts still add up and the coordinator's map is unchanged, so only
 /// validation can reveal the move.

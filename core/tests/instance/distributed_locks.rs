@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::distributed::{accounts_in, bucket_of, move_bucket, one_account_per_set, replica_sets};
-use super::rebalance::shard_request;
+use super::rebalance::{has_prepared, shard_request};
 use super::transactions::run_script;
 use super::*;
 use basalt_core::message::ShardRequest;
@@ -524,4 +524,46 @@ fn waiting_writer_holds_the_preceding_rows() {
             }
         }
     }
+}
+
+/// Checks that a transaction on `sets` replica sets fails if another has prepared one of its rows.
+/// The other can do so because a transaction stops locking its writes at a memory limit.
+fn overwrite_prepared_row(sets: usize) {
+    let mut world = replica_sets(2);
+    let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
+    let transactions = std::mem::take(&mut instance.borrow_mut().transactions);
+    instance.borrow_mut().transactions = transactions.with_lock_memory(0);
+    let local = one_account_per_set(&world, 1)[0];
+    let remote: Vec<u32> = accounts_in(&world, 2).take(2).collect();
+    let update = |id: u32| format!("update account set balance = 7 where id = {id}");
+    world.expect(0, A, &[("begin", "BEGIN")]);
+    for id in &[local, remote[0]][..sets] {
+        world.expect(0, A, &[(&update(*id), "UPDATE 1")]);
+    }
+    let other = format!("begin; {}; {}; commit", update(local), update(remote[1]));
+    world.query(1, A, &other);
+    let deadline = world.now + 1_000 * MS;
+    while !has_prepared(&world, 0) {
+        assert!(world.now < deadline, "the other transaction does not prepare");
+        world.step();
+    }
+    // Neither transaction can end, and the outcome of the other one arrives first.
+    (world.nodes[0].delay_requests_to, world.nodes[1].delay_requests_to) = (Some(1), Some(0));
+    world.query(0, A, "commit");
+    world.run(Duration::from_millis(100));
+    assert!(has_prepared(&world, 0));
+    world.deliver_delayed();
+    world.run(Duration::from_secs(1));
+    assert!(world.received(1, A, "COMMIT"), "{:?}", world.response(1, A));
+    assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
+}
+
+#[test]
+fn unlocked_write_does_not_commit_over_a_prepared_one() {
+    overwrite_prepared_row(1);
+}
+
+#[test]
+fn unlocked_write_does_not_prepare_over_a_prepared_one() {
+    overwrite_prepared_row(2);
 }

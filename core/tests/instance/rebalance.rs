@@ -654,6 +654,36 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
 }
 
+/// Checks that a replica set refuses to migrate a bucket that it has given away and is receiving
+/// again. Its stale bucket map names it as the owner, and its ledger shows no unfinished handover.
+#[test]
+fn returning_bucket_is_not_migrated_before_it_is_owned() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    let bucket = owned_by(&world, 0, GroupId(2))[0];
+    start_migration(&world, 1, vec![bucket], GroupId(1));
+    let deadline = world.now + 1_000 * MS;
+    while !world.state(1, |s| s.replicas.has_frozen_buckets()) {
+        assert!(world.now < deadline, "the bucket is not frozen");
+        world.step();
+    }
+    world.nodes[1].drops_raft =
+        |group, message| group == GroupId::RING && message.entry_bytes() > 0;
+    world.run(Duration::from_secs(1));
+    world.nodes[0].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::TakeOwnership { .. }));
+    start_migration(&world, 0, vec![bucket], GroupId(2));
+    world.run(Duration::from_secs(4));
+    assert!(owned_by(&world, 1, GroupId(2)).contains(&bucket));
+    assert!(world.state(1, |s| !is_handing_over(&s.replicas) && !s.replicas.owns(bucket)));
+    start_migration(&world, 1, vec![bucket], GroupId(3));
+    world.run(Duration::from_secs(1));
+    world.nodes[0].drops_outgoing = |_| false;
+    world.nodes[1].drops_raft = |_, _| false;
+    world.run(Duration::from_secs(5));
+    assert_eq!([0, 1, 2].map(|at| served_buckets(&world, at)), [1000; 3]);
+}
+
 /// Migrates a bucket from the node `source` to `to`, and restarts node 1 from its disk as of before
 /// the migration. Asserts that only the restart leaves the bucket without a sole owner.
 fn forget_migration(source: usize, to: GroupId) {

@@ -1,6 +1,8 @@
 //! Tests of Raft snapshots: failed writes, transfer to followers, fallback to the older snapshot,
 //! and WAL retention.
 
+use std::cell::RefCell;
+
 use basalt_storage::wal::Wal;
 
 use super::*;
@@ -304,6 +306,86 @@ fn incoming_snapshot_survives_cleanup_after_local_snapshot() {
     // This is too short for the leader to offer the snapshot a second time.
     world.run(Duration::from_secs(3));
     assert_eq!(applied(&world, follower), newest);
+}
+
+#[test]
+fn fetch_waits_for_a_local_snapshot_on_a_slow_disk() {
+    let (mut world, leader, follower) = three_with_lagging_follower();
+    let is_creating =
+        |world: &World| world.state(follower, |s| s.replication.is_creating_snapshot(&s.replicas));
+    world.nodes.iter_mut().for_each(|node| node.unreachable = vec![follower]);
+    world.start(follower);
+    world.run(Duration::from_secs(1));
+    let instance = world.nodes[follower].instance.as_ref().unwrap().state().clone();
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 1;
+    // Only the first write of the local snapshot is slow, so a fetch could overtake it.
+    world.nodes[follower].write_time = 4_000 * MS;
+    world.run(Duration::from_millis(300));
+    world.nodes[follower].write_time = MS / 5;
+    world.nodes.iter_mut().for_each(|node| node.unreachable.clear());
+    world.run(Duration::from_secs(3));
+    assert!(is_creating(&world) && is_fetching(&world, follower));
+    world.run(Duration::from_secs(3));
+    assert_eq!(applied(&world, follower), applied(&world, leader));
+    world.check_stores();
+}
+
+#[test]
+fn offer_of_a_newer_snapshot_does_not_interrupt_the_loading_of_one() {
+    thread_local!(static OFFERS: RefCell<Vec<Message>> = RefCell::default());
+    let (mut world, leader, follower) = three_with_lagging_follower();
+    world.nodes[follower].drops_raft = |group, message| {
+        let is_offer = group == GroupId(1) && message.snapshot().is_some();
+        OFFERS.with_borrow_mut(|offers| offers.extend(is_offer.then(|| message.clone())));
+        is_offer
+    };
+    world.start(follower);
+    world.run(Duration::from_secs(2));
+    world.expect(leader, CONN, &[("insert into t values (1001)", "INSERT 0 1")]);
+    take_snapshot(&world, leader, 2_000);
+    world.run(Duration::from_secs(6));
+    let mut offers = OFFERS.take();
+    let (older, newer) = (offers.remove(0), offers.pop().unwrap());
+    assert!(older.snapshot().unwrap().index < newer.snapshot().unwrap().index);
+    let deliver = |world: &mut World, offer: Message| {
+        let cluster = world.state(leader, |state| state.env.cluster_tag());
+        let msg = Msg::new(cluster, Body::Raft(vec![(GroupId(1), offer)]));
+        let from = PeerAddr::new(world.nodes[leader].config.address.as_str());
+        world.push(follower, 0, NodeInput::Event(Box::new(Event::Peer { from, msg })));
+    };
+    deliver(&mut world, older);
+    let deadline = world.now + 3_000 * MS;
+    while !world.state(follower, |s| s.replicas.shard.as_ref().unwrap().is_loading()) {
+        assert!(world.now < deadline, "the older snapshot is not installed");
+        world.step();
+    }
+    deliver(&mut world, newer);
+    world.nodes[follower].drops_raft = |_, _| false;
+    world.run(Duration::from_secs(10));
+    assert_eq!(applied(&world, follower), applied(&world, leader));
+    world.check_stores();
+}
+
+#[test]
+fn snapshot_of_an_isolated_leader_omits_its_uncommitted_write() {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId(1))[0];
+    world.connect(leader, CONN);
+    world.expect(leader, CONN, &[("create table t (id int primary key)", "CREATE TABLE")]);
+    let committed = applied(&world, leader);
+    world.nodes[leader].unreachable = (0..3).filter(|at| *at != leader).collect();
+    world.query(leader, CONN, "insert into t values (1)");
+    world.run(Duration::from_millis(10));
+    assert!(world.state(leader, |s| s.replicas.shard.as_ref().unwrap().has_speculative_entries()));
+    take_snapshot(&world, leader, 2_000);
+    world.run(Duration::from_millis(100));
+    assert_eq!(latest_snapshot(&world, leader), committed);
+    world.kill(leader);
+    world.run(Duration::from_secs(5));
+    world.nodes[leader].unreachable.clear();
+    world.start(leader);
+    world.run(Duration::from_secs(3));
+    world.check_stores();
 }
 
 /// Corrupts the snapshot of `leader`, which must cover its whole log, and returns its index.
