@@ -235,6 +235,11 @@ impl Disturbances {
         self.members.iter().filter(move |(_, own)| *own == group).map(|(host, _)| *host)
     }
 
+    /// Returns the replica sets that `hosts` have been in, once for each of them.
+    pub fn groups_of(&self, hosts: &[u16]) -> impl Iterator<Item = GroupId> {
+        self.members.iter().filter(|(host, _)| hosts.contains(host)).map(|(_, group)| *group)
+    }
+
     /// Returns the instances on which a request to one of `hosts` may have depended `during` its
     /// transaction: these, the ones that they called directly or indirectly, and their replicas.
     pub fn participants(&self, mut hosts: BTreeSet<u16>, during: Period) -> Vec<u16> {

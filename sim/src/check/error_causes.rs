@@ -9,7 +9,7 @@
 //! | a fault or a change of leader that touched a participant | a lost connection, and any error after a long wait |
 //! | such a fault, and a restart, lease change, failed link or unanswered call | an abort |
 //! | the same, during a request that commits a write | an immediate 08007 |
-//! | such a fault, and a coordinator that a participant lists as offline | an abort |
+//! | such a fault, and a replica set that the coordinator lists as down | the abort of a reader, whose snapshot has omitted it |
 //! | such a fault, and a replica set that is leaderless or down | an immediate 57P03 naming it |
 //! | a snapshot that a participant revoked, for lack of memory or by `buggify!` | an abort |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
@@ -313,9 +313,13 @@ impl ErrorCauses {
             || self.disturbances.has_unanswered_call(hosts, during, self.election_ns / 2)
     }
 
-    /// Returns whether one of `observers` has listed `host` as offline `during` a period.
-    fn is_offline(&self, host: u16, observers: &[u16], during: Period) -> bool {
-        self.disturbances.least(Gauge::Online(host), observers, during) == Some(0)
+    /// Returns whether `observer` has listed at least half of the members of `group` as offline
+    /// `during` a period.
+    fn is_listed_as_down(&self, group: GroupId, observer: u16, during: Period) -> bool {
+        let log = &self.disturbances;
+        let is_offline =
+            |host: &u16| log.least(Gauge::Online(*host), &[observer], during) == Some(0);
+        2 * log.members_of(group).filter(is_offline).count() >= log.members_of(group).count()
     }
 
     /// Returns whether `host` was not steady, or a link between `linked` was cut, `during` a period
@@ -331,9 +335,8 @@ impl ErrorCauses {
         let (node, during) = (request.node, request_period(request));
         let members: Vec<u16> = self.disturbances.members_of(group).collect();
         let leads = |host: &u16| self.disturbances.least(Gauge::Lease, &[*host], during) > Some(0);
-        let offline = members.iter().filter(|host| self.is_offline(**host, &[node], during));
         !members.iter().any(leads)
-            || 2 * offline.count() >= members.len()
+            || self.is_listed_as_down(group, node, during)
             || !members.contains(&node)
                 && members.iter().all(|host| self.is_unavailable(*host, &[*host, node], during))
     }
@@ -546,11 +549,15 @@ impl ErrorCauses {
         // been down for two election timeouts. A follower loses its snapshots while it catches up.
         let lately =
             Period { from_ns: during.from_ns.saturating_sub(2 * self.election_ns), ..during };
-        let may_use_follower =
-            self.has_follower_reads && request.op.map_or(self.is_read_only(request), Op::is_read);
+        let is_read = request.op.map_or(self.is_read_only(request), Op::is_read);
+        // The ring lists a replica set as down for a while after it has begun to serve again.
+        // A reader can share a snapshot that was opened before its own transaction.
+        let is_omitted = |group| self.is_listed_as_down(group, request.node, lately);
         let is_cut_off = self.is_cut_off(participants, during)
-            || may_use_follower
+            || is_read
+                && self.has_follower_reads
                 && participants.iter().any(|host| self.is_unavailable(*host, &[], during))
+            || is_read && self.has_several_sets && log.groups_of(participants).any(is_omitted)
             || log.has_changed(Gauge::LinkFailure, &[request.node], lately);
         // The gauge omits the snapshots of single statements, so the message counts as well.
         let is_revoked = log.has_changed(Gauge::Revocations, participants, during)

@@ -173,6 +173,19 @@ fn abort_needs_an_event_during_its_transaction() {
 }
 
 #[test]
+fn replica_set_that_is_listed_as_down_explains_only_the_abort_of_a_reader() {
+    let mut causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
+    let log = &mut causes.disturbances;
+    log.instance_is_disturbed(0, Some(0));
+    (0..3).for_each(|host| log.record_member(host, GroupId(1)));
+    log.set(SECOND_NS, 0, Gauge::Online(1), 0);
+    log.set(2 * SECOND_NS, 0, Gauge::Online(2), 0);
+    let is_explained = |second, op| accepts(&causes, &[failed(second, op, LOST)]);
+    assert!(is_explained(2, Op::BankRead));
+    assert!(!is_explained(1, Op::BankRead) && !is_explained(2, WRITE));
+}
+
+#[test]
 fn refusal_during_a_shutdown_needs_a_fault_on_that_instance() {
     let refusal = || [(5, WRITE, Outcome::Fail(format!("57P03 {SHUTTING_DOWN}")))];
     for stopped in [0, 1] {
