@@ -647,9 +647,9 @@ impl ErrorCauses {
     }
 
     /// Returns why a handover has not waited for `request`, or `None` if none of its `participants`
-    /// has frozen, lost or gained a bucket meanwhile.
+    /// has frozen, lost or gained a bucket since its snapshot.
     fn cause_of_move(&self, request: &RequestRecord, participants: &[u16]) -> Option<Waiver> {
-        let mut during = request_period(request);
+        let mut during = Period { from_ns: self.snapshot_ns(request), until_ns: request.until_ns };
         // A read on a follower is not rerouted if the bucket map was stale.
         let stale_ns = if self.has_follower_reads { self.notice_ns } else { 0 };
         during.from_ns = during.from_ns.saturating_sub(stale_ns);
@@ -671,6 +671,18 @@ impl ErrorCauses {
         } else {
             self.is_disturbed(request, "40001", participants).then_some(Waiver::Fault)
         }
+    }
+
+    /// Returns the earliest time at which the snapshot of `request` may have been taken. An imported
+    /// snapshot is as old as the transaction that exports it, which must still be open.
+    fn snapshot_ns(&self, request: &RequestRecord) -> u64 {
+        let is_exporter = |other: &&RequestRecord| {
+            request.op == Some(Op::ImportSnapshot)
+                && matches!(other.op, Some(Op::ExportSnapshot { .. }))
+                && request_period(other).overlaps(request_period(request))
+        };
+        let exporters = self.requests.iter().filter(is_exporter);
+        exporters.map(|exporter| exporter.from_ns).fold(request.from_ns, u64::min)
     }
 
     /// Returns whether a concurrent write may make `op` fail.

@@ -271,6 +271,38 @@ fn only_an_impatient_migration_explains_conflicts() {
 }
 
 #[test]
+fn migration_during_an_export_explains_the_failure_of_a_later_importer() {
+    let request = |op, from_second, until_second, error: Option<&str>| RequestRecord {
+        workload: Feature::Exports,
+        client: u16::from(error.is_some()),
+        node: 0,
+        op: Some(op),
+        text: String::new(),
+        from_ns: from_second * SECOND_NS,
+        sent_ns: from_second * SECOND_NS,
+        until_ns: until_second * SECOND_NS,
+        last_answered_ns: 0,
+        error: error.map(str::to_owned),
+        is_abandoned: false,
+        ends_transaction: true,
+    };
+    let is_explained = |op, export_from, export_until, has_impatient_moves| {
+        let requests = vec![
+            request(Op::ExportSnapshot { name: 1 }, export_from, export_until, None),
+            request(op, 14, 15, Some(INVENTED[1].0)),
+        ];
+        let mut causes = ErrorCauses { has_impatient_moves, requests, ..ErrorCauses::default() };
+        causes.disturbances.set(11 * SECOND_NS, 0, Gauge::Buckets, 1);
+        causes.check().is_ok()
+    };
+    assert!(is_explained(Op::ImportSnapshot, 10, 16, true));
+    assert!(!is_explained(Op::ImportSnapshot, 10, 16, false), "the handover must wait");
+    assert!(!is_explained(Op::ImportSnapshot, 12, 16, true), "the snapshot is newer");
+    assert!(!is_explained(Op::ImportSnapshot, 10, 13, true), "the exporter has ended");
+    assert!(!is_explained(Op::Snapshot, 10, 16, true), "the reader has its own snapshot");
+}
+
+#[test]
 fn conflict_hides_its_writer_only_from_a_role() {
     let causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
     let is_explained = |error| accepts(&causes, &[done(1, WRITE), failed(1, WRITE, error)]);
