@@ -794,8 +794,8 @@ pub enum SessionStmt {
         /// The payload, or an empty string if none was specified.
         payload: String,
     },
-    /// A maintenance command such as `VACUUM` or `ANALYZE`. At most it refreshes statistics,
-    /// because row versions, indexes and the WAL are maintained automatically.
+    /// A maintenance command such as `VACUUM` or `ANALYZE`. Most of them do little, because row
+    /// versions, indexes and the WAL are maintained automatically.
     Maintenance(Maintenance, Vec<MaintenanceTarget>),
     /// `SET CONSTRAINTS`.
     SetConstraints {
@@ -869,12 +869,34 @@ pub enum Maintenance {
     Vacuum,
     Analyze,
     Checkpoint,
-    Reindex,
-    ReindexConcurrently,
+    Reindex { scope: ReindexScope, is_concurrent: bool },
     Cluster,
 }
 
-/// A relation that a maintenance command names, and its listed columns.
+/// The kind of object that `REINDEX` names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReindexScope {
+    /// A table or an index.
+    Relation,
+    Schema,
+    Database,
+    /// The system catalogs of a database.
+    System,
+}
+
+impl ReindexScope {
+    /// Returns the name of the command if it cannot run inside a transaction block.
+    pub fn standalone_command(self) -> Option<&'static str> {
+        match self {
+            ReindexScope::Relation => None,
+            ReindexScope::Schema => Some("REINDEX SCHEMA"),
+            ReindexScope::Database => Some("REINDEX DATABASE"),
+            ReindexScope::System => Some("REINDEX SYSTEM"),
+        }
+    }
+}
+
+/// An object that a maintenance command names, and its listed columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceTarget {
     pub name: QualifiedName,

@@ -171,6 +171,10 @@ pub trait Catalog {
     fn tables_indexed_by(&self, _oid: u32) -> Vec<TableRef> {
         Vec::new()
     }
+    /// Returns the tables and materialized views with an index expression or predicate.
+    fn tables_with_expression_indexes(&self) -> Vec<TableRef> {
+        Vec::new()
+    }
     /// Returns all overloads of the user-defined function with this name.
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         let _ = (schema, name);
@@ -228,6 +232,14 @@ pub trait Catalog {
     fn may_use_schema(&self, user: UserId, schema: &str) -> bool {
         let _ = (user, schema);
         true
+    }
+    /// Fails with 42501 unless `user` has the rights of the owner of `schema`, which must exist.
+    fn check_schema_owner(&self, _user: UserId, _schema: &str) -> SqlResult<()> {
+        Ok(())
+    }
+    /// Fails with 42501 unless `user` has the rights of the owner of the database.
+    fn check_database_owner(&self, _user: UserId) -> SqlResult<()> {
+        Ok(())
     }
     /// Checks that the publications of `table` allow a `change` of its rows.
     fn check_replica_identity(&self, table: &TableRef, change: RowChange) -> SqlResult<()> {

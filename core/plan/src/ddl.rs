@@ -23,9 +23,11 @@ pub struct Ddl {
     pub temporary: Option<OnCommit>,
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
-    /// The statements that afterward rebuild the indexes that call a replaced function, each with
-    /// the owner of its table, as whom it runs.
+    /// The statements that afterward rebuild indexes, for `REINDEX` of several tables or for a
+    /// replaced function. Each runs as the given role, which has the rights of its table's owner.
     pub rebuilds: Vec<(UserId, String)>,
+    /// The name of the command if each of the `rebuilds` commits separately.
+    pub standalone_rebuilds: Option<&'static str>,
     /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
     pub likes: Vec<(TableId, LikeOptions)>,
 }
@@ -43,6 +45,7 @@ impl Clone for Ddl {
             temporary: self.temporary,
             revoke: self.revoke.clone(),
             rebuilds: self.rebuilds.clone(),
+            standalone_rebuilds: self.standalone_rebuilds,
             likes: self.likes.clone(),
         }
     }
@@ -109,6 +112,7 @@ impl Ddl {
             temporary: None,
             revoke: None,
             rebuilds: Vec::new(),
+            standalone_rebuilds: None,
             likes: Vec::new(),
         }
     }

@@ -201,6 +201,10 @@ fn plan_statement(
         }
         Stmt::Session(stmt) => {
             binder.require_for_session(stmt)?;
+            if let Some(change) = DdlBinder(binder).reindex(stmt)? {
+                let plan = Plan::Ddl(change, Default::default());
+                return Ok(without_rows(plan, &mut binder.access));
+            }
             let mut stmt = stmt.clone();
             if let basalt_parser::SessionStmt::SetConstraints { names, .. } = &mut stmt {
                 *names = binder.resolve_constraints(names)?;

@@ -137,6 +137,27 @@ fn old_release_that_missed_the_finalization_stops_and_loses_nothing() {
 }
 
 #[test]
+fn reindex_of_an_expression_is_refused_until_the_upgrade_is_finalized() {
+    let mut world = World::new();
+    let old = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion(3) };
+    world.add_with(|config| config.formats = old);
+    world.run(Duration::from_secs(1));
+    restart_with(&mut world, 0, FormatRange::RELEASE);
+    world.connect(0, CONN);
+    let statements = [
+        ("create table t (id int primary key, a inet)", "CREATE TABLE"),
+        ("create index on t (host(a))", "CREATE INDEX"),
+        ("reindex index t_pkey", "CREINDEXZ"),
+        ("reindex table t", "basalt upgrade finalize"),
+        ("reindex schema public", "basalt upgrade finalize"),
+    ];
+    world.expect(0, CONN, &statements);
+    finalize(&mut world).unwrap();
+    world.run(Duration::from_secs(1));
+    world.expect(0, CONN, &[("reindex table t", "CREINDEXZ")]);
+}
+
+#[test]
 fn additions_of_format_3_are_refused_until_the_upgrade_is_finalized() {
     let base = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::BASE };
     let mut world = World::new();

@@ -632,9 +632,13 @@ fn replace_expressions(
 ) -> SqlResult<()> {
     for (hidden, IndexExpression { value, ty, typmod, calls }) in expressions {
         let Some(def) = builder.table.columns.get_mut(usize::from(*hidden)) else { continue };
+        let has_new_type = def.ty != *ty;
         (def.ty, def.typmod, def.generated) = (*ty, *typmod, Some(value.clone()));
         def.calls.clone_from(calls);
-        check_key(&[*hidden], &builder.table.columns)?;
+        // The key of an inverted index may have a type without an order.
+        if has_new_type {
+            check_key(&[*hidden], &builder.table.columns)?;
+        }
         builder.convert(*hidden, ColumnValueSource::Null);
     }
     Ok(())

@@ -110,7 +110,7 @@ pub use request::{
     IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration, TriggerChange,
     TypeAlteration, UniqueRequest,
 };
-pub use resolve::{HIDDEN_KEY_COLUMN, Resolver};
+pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, has_expression};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 

@@ -668,6 +668,11 @@ pub(super) fn expression_column(
     position as ColumnIndex
 }
 
+/// Returns whether `index` of `table` has an expression or a predicate, whose values rows store.
+pub fn has_expression(table: &TableDef, index: &IndexDef) -> bool {
+    index.columns.iter().any(|key| table.is_expression(key.column))
+}
+
 /// Returns the column part of a generated index name, such as `a_b` in `t_a_b_idx`. As in
 /// PostgreSQL, repeated column names get a numeric suffix.
 fn index_columns_name(request: &CreateIndexRequest) -> String {

@@ -59,7 +59,10 @@ impl TableRewrite {
         converted: &[ColumnIndex],
     ) -> SqlResult<TableRewrite> {
         let constraints = constraints_to_validate(from, &into, converted)?;
-        let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(constraints);
+        let mut generated = RowCheckStep::for_generated_columns(&into)?;
+        let is_kept = |at| keeps_generated_values(from, &into, &columns, converted, at);
+        generated.retain(|step| !step.generates.is_some_and(is_kept));
+        let checks = generated.into_iter().chain(constraints);
         let checks = checks.chain(RowCheckStep::for_partition(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
         let new =
@@ -181,6 +184,26 @@ pub fn writes_to_unfilled_rows(
         }
     }
     Ok(needed)
+}
+
+/// Returns whether a rewrite copies the generated column of `into` at position `at` instead of
+/// computing it. The other arguments are those of [`TableRewrite::new`].
+fn keeps_generated_values(
+    from: &TableDef,
+    into: &TableDef,
+    columns: &[Expr],
+    converted: &[ColumnIndex],
+    at: ColumnIndex,
+) -> bool {
+    let Some(Expr::Column { index, .. }) = columns.get(usize::from(at)) else { return false };
+    let Some(source) = from.columns.get(*index) else { return false };
+    if source.is_row_version() {
+        // A rebuild of index expressions does not change a row.
+        return !converted.is_empty() && converted.iter().all(|at| into.is_expression(*at));
+    }
+    // As in PostgreSQL, a declared column keeps its values even if its expression now has other
+    // results. The keys on that column are not checked again.
+    !into.columns[usize::from(at)].hidden && !source.hidden && source.generated.is_some()
 }
 
 /// Returns the `CHECK` and domain constraints of `into` that were not validated in `from`, or that

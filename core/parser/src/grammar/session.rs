@@ -8,10 +8,9 @@ use basalt_types::format_settings::IntervalStyle;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{
-    DiscardTarget, Isolation, Maintenance, MaintenanceTarget, SessionStmt, SetScope, SetValue,
-    TransactionModes,
+    DiscardTarget, Isolation, Maintenance, MaintenanceTarget, ReindexScope, SessionStmt, SetScope,
+    SetValue, TransactionModes,
 };
-use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
@@ -291,8 +290,8 @@ fn all_or_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
     if cursor.consume_keyword("ALL") { Ok(None) } else { cursor.name().map(Some) }
 }
 
-/// Parses the rest of `command`, and returns the relations that it analyzes or locks. Options have
-/// no effect and are skipped.
+/// Parses the rest of `command`, and returns the objects that it names. Options have no effect and
+/// are skipped.
 fn maintenance_targets(
     cursor: &mut Cursor<'_>,
     command: &mut Maintenance,
@@ -307,15 +306,24 @@ fn maintenance_targets(
             cursor.consume_keyword(option);
         }
     }
-    if matches!(cursor.peek_token_at(0), Token::EOF | Token::SemiColon) {
+    let target = |name| MaintenanceTarget { name, columns: Vec::new() };
+    if let Maintenance::Reindex { scope, is_concurrent } = command {
+        *scope = reindex_scope(cursor)?;
+        *is_concurrent = cursor.consume_keyword("CONCURRENTLY");
+        // PostgreSQL 16 has made the name of the database optional.
+        if matches!(scope, ReindexScope::Relation | ReindexScope::Schema) || !is_at_end(cursor) {
+            return Ok(vec![target(cursor.qualified_name()?)]);
+        }
+    }
+    if is_at_end(cursor) {
         return Ok(Vec::new());
     }
     if !matches!(command, Maintenance::Vacuum | Maintenance::Analyze) {
-        let name = locked_relation(cursor, command)?;
+        // In the old syntax `CLUSTER index ON table`, the index identifies the table.
+        let has_name = *command == Maintenance::Cluster;
+        let name = has_name.then(|| cursor.qualified_name()).transpose()?;
         cursor.skip_statement();
-        return Ok(Vec::from_iter(
-            name.map(|name| MaintenanceTarget { name, columns: Vec::new() }),
-        ));
+        return Ok(Vec::from_iter(name.map(target)));
     }
     cursor.list(|cursor| {
         let (name, mut columns) = (cursor.qualified_name()?, Vec::new());
@@ -327,20 +335,20 @@ fn maintenance_targets(
     })
 }
 
-/// Parses the table or index that `command` names, if it is `CLUSTER`, or `REINDEX` of one
-/// relation. Changes `command` if the name follows `CONCURRENTLY`.
-fn locked_relation(
-    cursor: &mut Cursor<'_>,
-    command: &mut Maintenance,
-) -> SqlResult<Option<QualifiedName>> {
-    let has_name = *command == Maintenance::Cluster
-        || cursor.consume_keyword("TABLE")
-        || cursor.consume_keyword("INDEX");
-    if *command == Maintenance::Reindex && cursor.consume_keyword("CONCURRENTLY") {
-        *command = Maintenance::ReindexConcurrently;
+fn is_at_end(cursor: &Cursor<'_>) -> bool {
+    matches!(cursor.peek_token_at(0), Token::EOF | Token::SemiColon)
+}
+
+fn reindex_scope(cursor: &mut Cursor<'_>) -> SqlResult<ReindexScope> {
+    if cursor.consume_keyword("TABLE") || cursor.consume_keyword("INDEX") {
+        Ok(ReindexScope::Relation)
+    } else if cursor.consume_keyword("SCHEMA") {
+        Ok(ReindexScope::Schema)
+    } else if cursor.consume_keyword("DATABASE") {
+        Ok(ReindexScope::Database)
+    } else {
+        cursor.expect_keyword("SYSTEM").map(|()| ReindexScope::System)
     }
-    // In the old syntax `CLUSTER index ON table`, the index identifies the table.
-    has_name.then(|| cursor.qualified_name()).transpose()
 }
 
 fn maintenance(cursor: &mut Cursor<'_>) -> Option<Maintenance> {
@@ -351,7 +359,7 @@ fn maintenance(cursor: &mut Cursor<'_>) -> Option<Maintenance> {
     } else if cursor.consume_keyword("CHECKPOINT") {
         Some(Maintenance::Checkpoint)
     } else if cursor.consume_keyword("REINDEX") {
-        Some(Maintenance::Reindex)
+        Some(Maintenance::Reindex { scope: ReindexScope::Relation, is_concurrent: false })
     } else if cursor.consume_keyword("CLUSTER") {
         Some(Maintenance::Cluster)
     } else {

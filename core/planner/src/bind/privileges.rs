@@ -17,7 +17,7 @@ use basalt_catalog::catalog::relation_kind_name;
 use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
-use basalt_parser::{Maintenance, MaintenanceTarget, SessionStmt, Stmt};
+use basalt_parser::{Maintenance, MaintenanceTarget, ReindexScope, SessionStmt, Stmt};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
@@ -264,8 +264,8 @@ impl Binder<'_> {
     }
 
     /// Adds the table that `REINDEX` or `CLUSTER` locks for the table or index `name` to the
-    /// statement's reads, with its partitions. Only its owner may run these commands. They rebuild
-    /// nothing, so they fail with 0A000 for an invalid index.
+    /// statement's reads, with its partitions. Only its owner may run these commands. They do not
+    /// complete the build of an invalid index, and fail for it with 0A000.
     fn add_locked_target(&mut self, name: &QualifiedName) -> SqlResult<()> {
         let catalog = self.context.catalog;
         let index = if self.is_index(name) { self.existing_index(name, false)? } else { None };
@@ -294,15 +294,13 @@ impl Binder<'_> {
         if matches!(stmt, SessionStmt::Maintenance(Maintenance::Checkpoint, _)) {
             self.require(Requirement::Checkpoint);
         }
-        if let SessionStmt::Maintenance(
-            Maintenance::Reindex | Maintenance::ReindexConcurrently | Maintenance::Cluster,
-            targets,
-        ) = stmt
-        {
-            return targets.iter().try_for_each(|target| self.add_locked_target(&target.name));
-        }
-        if let SessionStmt::Maintenance(_, targets) = stmt {
-            return targets.iter().try_for_each(|target| self.add_maintenance_target(target));
+        if let SessionStmt::Maintenance(command, targets) = stmt {
+            return targets.iter().try_for_each(|target| match command {
+                Maintenance::Reindex { scope: ReindexScope::Relation, .. }
+                | Maintenance::Cluster => self.add_locked_target(&target.name),
+                Maintenance::Reindex { .. } => Ok(()),
+                _ => self.add_maintenance_target(target),
+            });
         }
         let SessionStmt::Lock { tables, mode, .. } = stmt else { return Ok(()) };
         let any = match mode.as_str() {
@@ -510,6 +508,7 @@ pub(super) fn may_use_schema(context: &BindContext<'_>, schema: &str) -> bool {
 /// expressions that a DDL statement stores without evaluating them.
 pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
     let only_stores = match &prepared.plan {
+        Plan::Ddl(Ddl { tag: "REINDEX", .. }, _) => false,
         Plan::Ddl(Ddl { request, populate: None, .. }, _) => {
             !matches!(request, Some(DdlRequest::AlterTable(_) | DdlRequest::CreateIndex(_)))
         }

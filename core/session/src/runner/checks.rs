@@ -157,7 +157,7 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
                 || name.eq_ignore_ascii_case(crate::settings::SESSION_AUTHORIZATION)
         }
         Plan::Session(SessionStmt::Maintenance(kind, _)) => {
-            matches!(kind, Maintenance::Reindex | Maintenance::Cluster)
+            matches!(kind, Maintenance::Reindex { is_concurrent: false, .. } | Maintenance::Cluster)
         }
         Plan::Session(SessionStmt::Show { .. }) => false,
         Plan::Session(_) | Plan::Ddl(..) | Plan::Access(_) => true,
@@ -321,6 +321,10 @@ pub(crate) fn standalone_command(plan: &Plan) -> Option<&'static str> {
             _ => "DROP INDEX CONCURRENTLY",
         }),
         Plan::Ddl(ddl, _) if ddl.is_standalone() => Some(ddl.tag),
+        Plan::Ddl(ddl, _) => ddl.standalone_rebuilds,
+        Plan::Session(SessionStmt::Maintenance(Maintenance::Reindex { scope, .. }, _)) => {
+            scope.standalone_command()
+        }
         Plan::Plugin(stmt) => Some(stmt.tag()),
         Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum, _)) => Some("VACUUM"),
         Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),

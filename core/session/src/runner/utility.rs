@@ -97,9 +97,13 @@ pub async fn run_utility(
             written.await?.into_iter().for_each(|warning| frontend.notice(warning));
             change_session(frontend.context(), stmt)?
         }
-        // There is nothing to rebuild, but a transaction may rely on the lock.
-        SessionStmt::Maintenance(kind @ (Maintenance::Reindex | Maintenance::Cluster), targets) => {
-            let keywords = if *kind == Maintenance::Reindex { "SHARE" } else { "ACCESS EXCLUSIVE" };
+        // A `REINDEX` that has work to do is planned as a schema change. These have nothing to
+        // rebuild, but a transaction may rely on the lock.
+        SessionStmt::Maintenance(
+            kind @ (Maintenance::Reindex { is_concurrent: false, .. } | Maintenance::Cluster),
+            targets,
+        ) => {
+            let keywords = if *kind == Maintenance::Cluster { "ACCESS EXCLUSIVE" } else { "SHARE" };
             if let [target] = &targets[..] {
                 lock_reads(frontend, prepared, &target.name.name, keywords, true).await?;
             }
@@ -165,7 +169,7 @@ fn change_session(context: &SessionContext, stmt: &SessionStmt) -> SqlResult<&'s
             Maintenance::Vacuum => "VACUUM",
             Maintenance::Analyze => "ANALYZE",
             Maintenance::Checkpoint => "CHECKPOINT",
-            Maintenance::Reindex | Maintenance::ReindexConcurrently => "REINDEX",
+            Maintenance::Reindex { .. } => "REINDEX",
             Maintenance::Cluster => "CLUSTER",
         }),
         _ => Err(SqlError::internal("unexpected transaction control statement")),

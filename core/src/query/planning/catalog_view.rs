@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
+use basalt_base::{CatalogVersion, IndexId, NamespaceId, SqlResult, TableId, UserId};
 use basalt_catalog::access::Access;
-use basalt_catalog::ddl::{named_constraints, namespaces};
+use basalt_catalog::ddl::namespaces::Namespace;
+use basalt_catalog::ddl::{has_expression, named_constraints, namespaces};
 use basalt_catalog::published_tables::RowChange;
+use basalt_catalog::roles::ADMIN;
 use basalt_cluster::RingState;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::cost::PlannerSettings;
@@ -161,6 +163,27 @@ impl Catalog for CatalogView<'_> {
 
     fn tables_indexed_by(&self, oid: u32) -> Vec<TableRef> {
         self.ring.catalog.tables_indexed_by(oid)
+    }
+
+    fn tables_with_expression_indexes(&self) -> Vec<TableRef> {
+        let is_listed = |table: &&TableRef| {
+            table.indexed_table().is_none()
+                && table.indexes.iter().any(|index| has_expression(table, index))
+        };
+        self.ring.catalog.tables.iter().filter(is_listed).cloned().collect()
+    }
+
+    fn check_schema_owner(&self, user: UserId, schema: &str) -> SqlResult<()> {
+        let catalog = &self.ring.catalog;
+        // The built-in schemas are not stored, and belong to the administrator.
+        let built_in = Namespace { id: NamespaceId(0), name: schema.to_owned(), owner: ADMIN };
+        catalog.check(user, Access::OwnSchema(catalog.namespaces.get(schema).unwrap_or(&built_in)))
+    }
+
+    fn check_database_owner(&self, user: UserId) -> SqlResult<()> {
+        let catalog = &self.ring.catalog;
+        let database = catalog.databases.iter().find(|def| def.id == catalog.database_id());
+        catalog.check(user, database.map_or(Access::Administer, |def| Access::OwnDatabase(def)))
     }
 
     fn table(&self, id: TableId) -> Option<TableRef> {

@@ -26,6 +26,7 @@ mod partition;
 mod partition_recursion;
 mod policy;
 mod publication;
+mod reindex;
 mod routine_definition;
 mod search_configuration;
 mod sequence;
