@@ -259,6 +259,9 @@ alter table [[$TABLE;;$LEDGER]] [[add constraint known check (id is not null) no
     set not null;;drop not null]];;create trigger extra before update on $TABLE for each row
     when (false) execute function audit();;drop trigger extra on $TABLE]]
 
+--: maintenance
+reindex table [[$TABLE;;$LEDGER]]
+
 -- No other statement reads this table, which is replaced and emptied while transactions use it.
 --: maintenance
 [[drop table scratch;;truncate scratch;;alter table scratch add column if not exists note text]]
