@@ -183,7 +183,7 @@ impl Catalog for CatalogView<'_> {
     fn check_database_owner(&self, user: UserId) -> SqlResult<()> {
         let catalog = &self.ring.catalog;
         let database = catalog.databases.iter().find(|def| def.id == catalog.database_id());
-        catalog.check(user, database.map_or(Access::Administer, |def| Access::OwnDatabase(def)))
+        catalog.check(user, database.map_or(Access::Administer, Access::OwnDatabase))
     }
 
     fn table(&self, id: TableId) -> Option<TableRef> {
