@@ -693,3 +693,26 @@ fn follower_read_includes_a_write_that_a_validated_transaction_has_read() {
     let response = reader.wait(world);
     assert!(response.contains("n301"), "{response:?}");
 }
+
+/// The first attempt cannot be pinned, and leaves the transaction open on the leader.
+#[test]
+fn snapshot_is_taken_again_if_a_table_changes_between_its_two_steps() {
+    let (mut world, _) = one_set();
+    let leader = world.leaders(GroupId::FIRST)[0];
+    let follower = (leader + 1) % 3;
+    let reader = Client::connect(&mut world, follower, ConnId(7), &[("read_preference", "any")]);
+    let writer = Client::connect(&mut world, leader, ConnId(8), &[]);
+    reader.expect(&mut world, "begin read only", "BEGIN");
+    reader.send(&mut world, "select 1");
+    let deadline = world.now + 100 * MS;
+    while world.state(leader, |s| s.transactions.count()) == 0 {
+        assert!(world.now < deadline, "the snapshot is not opened");
+        world.step();
+    }
+    world.nodes[follower].delay_requests_to = Some(leader);
+    writer.expect(&mut world, "create table u as select 7 as n", "SELECT 1");
+    world.deliver_delayed();
+    let response = reader.wait(&mut world);
+    assert!(response.contains("SELECT 1"), "{response:?}");
+    reader.expect(&mut world, "select 'n', sum(v) from t", "n60");
+}

@@ -44,11 +44,17 @@ impl Transactions {
         now: Mono,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
-        // A repeated request must not move the snapshot past the stamp.
-        if self.open.get(&progress.id).is_none_or(|open| !open.is_served_by(shard)) {
-            self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
-            self.opening.insert(progress.id, RecentCommits::default());
+        if let Some(open) = self.open.get(&progress.id).filter(|open| open.is_served_by(shard)) {
+            // A repeated request must not move the snapshot past the stamp. A later attempt starts
+            // over, unless an earlier statement may have read the old snapshot.
+            let is_retry = open.attempt < progress.attempt && progress.completed_statements == 0;
+            if open.is_pinned || !is_retry {
+                return Ok(());
+            }
+            basalt_runtime::sometimes!("transaction: a snapshot by stamp is opened again");
         }
+        self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
+        self.opening.insert(progress.id, RecentCommits::default());
         Ok(())
     }
 
