@@ -196,6 +196,10 @@ impl Deparser<'_> {
                     let parts = name.split(crate::expansion::OPERAND).zip(operands);
                     parts.map(|(text, operand)| format!("{text}{operand}")).collect()
                 }
+                Some(Expansion { name, args, .. }) if self.style == DeparseStyle::Plan => {
+                    let name = stored_name::display(name, |_| None);
+                    format!("({})::{name}", self.list(args, expr))
+                }
                 Some(Expansion { name, args, .. }) => {
                     format!("({})::{name}", self.list(args, expr))
                 }

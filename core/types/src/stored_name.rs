@@ -272,7 +272,9 @@ struct Reference {
 }
 
 fn references(text: &str) -> impl Iterator<Item = Reference> {
-    quoted_tokens(text).filter_map(move |Range { start, .. }| {
+    // In `(value)."$1".x`, the token is the name of a field.
+    let starts_name = |token: &Range<usize>| !text[..token.start].ends_with('.');
+    quoted_tokens(text).filter(starts_name).filter_map(move |Range { start, .. }| {
         let (digits, rest) = text[start..].strip_prefix(PREFIX)?.split_once('"')?;
         let oid = digits.parse().ok()?;
         let name = rest.trim_start().strip_prefix('.')?.trim_start();

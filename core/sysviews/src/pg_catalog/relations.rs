@@ -426,6 +426,7 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
         // Restoring a dump that has the text of an error fails.
         let expression = basalt_catalog::ddl::expiry_text(table);
         let expression = expression.unwrap_or_else(|error| Some(error.message));
+        let expression = expression.map(|expression| display_text(view, &expression));
         parameters.extend(expression.map(|expression| format!("expires_at={expression}")));
     }
     if let Some(options) = table.view().map(|view| view.options) {
