@@ -152,7 +152,10 @@ fn reindex_of_an_expression_is_refused_until_the_upgrade_is_finalized() {
         ("reindex schema public", "basalt upgrade finalize"),
     ];
     world.expect(0, CONN, &statements);
-    finalize(&mut world).unwrap();
+    let reply = finalize(&mut world).unwrap();
+    let advice = "database \"basalt\" has indexes on expressions whose results may have changed: \
+                  run REINDEX DATABASE in it";
+    assert_eq!(Vec::from_iter(reply.lines().skip(1)), [advice]);
     world.run(Duration::from_secs(1));
     world.expect(0, CONN, &[("reindex table t", "CREINDEXZ")]);
 }
