@@ -14,7 +14,7 @@
 //!    failure.
 //!
 //! [`comparison`] runs generated SQL without faults, and compares the replies with PostgreSQL's.
-//! [`scale`] runs one fixed scenario on thousands of instances, with a much lighter host.
+//! [`scale`] runs one fixed scenario on thousands of instances, on the much lighter scripted host.
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
 //!
 //! A running simulation never reads a real clock, a file or unseeded randomness, except that it

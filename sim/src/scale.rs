@@ -2,7 +2,7 @@
 //! center.
 //!
 //! The ordinary simulator models every link and checks every turn, which limits it to about ten
-//! instances. This scenario runs the same instances on a [lighter host](crate::light_cluster), and
+//! instances. This scenario runs the same instances on the [scripted host](crate::light_cluster), and
 //! checks only progress and that no acknowledged write is lost. [`tpcc`] counts the cost of a
 //! transaction there.
 
@@ -47,10 +47,10 @@ pub fn run(instances: u16, seed: u64, log: &dyn Fn(String)) -> Result<Report, St
     let idle_bytes_per_second = run.cluster.measure_traffic(2 * SECOND_NS)?;
     run.log(format!("an idle non-voter sends and receives {idle_bytes_per_second} bytes/s"));
 
-    let crashed_ns = run.cluster.now_ns;
+    let crashed_ns = run.cluster.world.now;
     run.cluster.crash_data_center(0);
     (0..FAILOVER_WRITES).try_for_each(|_| run.write())?;
-    let failover_ns = run.cluster.now_ns - crashed_ns;
+    let failover_ns = run.cluster.world.now - crashed_ns;
     run.log(format!("dc1 is lost; {FAILOVER_WRITES} writes took {} ms", failover_ns / 1_000_000));
     run.write_until(ONLINE, (instances - instances.div_ceil(DCS)).into())?;
     run.check_rows()?;
@@ -80,7 +80,7 @@ pub fn tpcc(sets: u16, transactions: u32, seed: u64) -> Result<TransactionCost, 
     (1..=warehouses)
         .try_for_each(|w| run.value(&format!("CALL payment({w}, 1, {w})")).map(drop))?;
     let counts = |cluster: &Cluster| {
-        [cluster.rpc_messages, cluster.replication_messages, cluster.log_entries()]
+        [cluster.world.rpc_messages, cluster.world.replication_messages, cluster.log_entries()]
     };
     let (before, mut rng) = (counts(&run.cluster), Rng::from_u64(seed));
     for _ in 0..transactions {
@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
     }
 
     fn log(&self, line: String) {
-        (self.log)(format!("{:>7.1} s  {line}", self.cluster.now_ns as f64 / SECOND_NS as f64));
+        (self.log)(format!("{:>7.1} s  {line}", self.cluster.world.now as f64 / SECOND_NS as f64));
     }
 
     /// Runs `sql`, which must be idempotent, until it succeeds. Returns its first value, or 0.
@@ -177,11 +177,11 @@ impl<'a> Run<'a> {
 
     /// Writes a few rows per second until the query `sql` returns `expected`.
     fn write_until(&mut self, sql: &str, expected: u64) -> Result<(), String> {
-        let deadline_ns = self.cluster.now_ns + PHASE_NS_MAX;
+        let deadline_ns = self.cluster.world.now + PHASE_NS_MAX;
         loop {
             match self.value(sql)? {
                 actual if actual == expected => return Ok(()),
-                actual if self.cluster.now_ns > deadline_ns => {
+                actual if self.cluster.world.now > deadline_ns => {
                     return Err(format!("still {actual} instead of {expected}: {sql}"));
                 }
                 _ => self.write()?,

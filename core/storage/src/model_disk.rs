@@ -18,8 +18,9 @@ const SECTOR: usize = 512;
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    content: Vec<u8>,
-    durable: Vec<u8>,
+    content: Arc<Vec<u8>>,
+    /// The content at the last sync. The two share their memory until the next write.
+    durable: Arc<Vec<u8>>,
     /// The start offsets of unreadable sectors.
     bad_sectors: BTreeSet<usize>,
 }
@@ -68,7 +69,7 @@ impl ModelDisk {
     /// Simulates a power loss, in which a random subset of the unsynced changes survives.
     pub fn crash(&mut self, rng: &mut Rng) {
         for inode in &mut self.inodes {
-            let mut survived = inode.durable.clone();
+            let mut survived = inode.durable.to_vec();
             survived.resize(inode.durable.len().max(inode.content.len()), 0);
             let mut longest = inode.durable.len();
             for start in (0..inode.content.len()).step_by(SECTOR) {
@@ -79,8 +80,8 @@ impl ModelDisk {
                 }
             }
             survived.truncate(longest);
-            inode.content = survived.clone();
-            inode.durable = survived;
+            inode.content = Arc::new(survived);
+            inode.durable = inode.content.clone();
         }
         let retained = rng.range(0, self.unsynced_names.len() as u64) as usize;
         let changes: Vec<NameChange> = self.unsynced_names.drain(..).take(retained).collect();
@@ -104,11 +105,12 @@ impl ModelDisk {
     /// Returns the contents of a file, for inspection or corruption.
     pub fn file(&mut self, path: &str) -> &mut Vec<u8> {
         let inode = self.names[path];
-        &mut self.inodes[inode].content
+        Arc::make_mut(&mut self.inodes[inode].content)
     }
 
     /// Creates a durable file with the given contents.
     pub fn put(&mut self, path: &str, content: Vec<u8>) {
+        let content = Arc::new(content);
         self.inodes.push(Inode { durable: content.clone(), content, ..Inode::default() });
         self.names.insert(path.to_owned(), self.inodes.len() - 1);
         self.durable_names = self.names.clone();
@@ -154,7 +156,7 @@ impl ModelDisk {
     }
 
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) {
-        let content = &mut self.inodes[self.open[&file]].content;
+        let content = Arc::make_mut(&mut self.inodes[self.open[&file]].content);
         let (start, end) = (offset as usize, offset as usize + data.len());
         content.resize(content.len().max(end), 0);
         content[start..end].copy_from_slice(data);
@@ -198,7 +200,7 @@ impl ModelDisk {
             }
         };
         if mode == OpenMode::Truncate {
-            self.inodes[inode].content.clear();
+            self.inodes[inode].content = Arc::default();
         }
         self.open.insert(file, inode);
         Ok(DiskOk::Opened { len: self.inodes[inode].content.len() as u64 })
@@ -231,7 +233,7 @@ impl ModelDisk {
             }
             DiskOp::Sync { file } => self.sync(file),
             DiskOp::Allocate { file, len, .. } => {
-                let content = &mut self.inodes[self.open[&file]].content;
+                let content = Arc::make_mut(&mut self.inodes[self.open[&file]].content);
                 content.resize(content.len().max(len as usize), 0);
                 self.sync(file);
             }
@@ -266,6 +268,13 @@ impl ModelDisk {
         if count == self.unsynced_names.len() {
             self.unsynced_names.clear();
             self.durable_names = self.names.clone();
+            // No crash can bring back a removed file now, so its memory is freed.
+            let used: BTreeSet<&usize> = self.names.values().chain(self.open.values()).collect();
+            for (_, inode) in
+                self.inodes.iter_mut().enumerate().filter(|(at, _)| !used.contains(at))
+            {
+                *inode = Inode::default();
+            }
             return;
         }
         for change in self.unsynced_names.drain(..count) {

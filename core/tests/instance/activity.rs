@@ -70,7 +70,7 @@ fn pg_sleep_is_interruptible() {
 pub(super) fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     let accepted =
         Event::Accepted { conn, kind: ConnKind::Postgres, remote: "10.0.0.9:40000".into() };
-    world.push(at, 0, NodeInput::Event(Box::new(accepted)));
+    world.push(at, 0, accepted);
     let login = Login { user, database: "basalt", password: Some("T0psecret"), nonce: "n" };
     let mut client = Client::new(login);
     let mut out = BytesMut::new();
@@ -143,9 +143,7 @@ fn cancel_request_is_accepted_by_any_instance() {
         key.secret = secret;
         let mut out = BytesMut::new();
         client::cancel_request(&mut out, &key);
-        let accepted =
-            Event::Accepted { conn: other, kind: ConnKind::Postgres, remote: "x".into() };
-        world.push(at[1], 0, NodeInput::Event(Box::new(accepted)));
+        world.accept(at[1], other, ConnKind::Postgres);
         world.send(at[1], other, out.to_vec());
         world.run(Duration::from_secs(1));
         match answer {

@@ -67,9 +67,7 @@ fn any_one_instance_may_fail_and_the_arbiter_stores_no_rows() {
         [0, 1, ARBITER].map(|at| disk_contains(&mut world, at, SECRET)),
         [true, true, false]
     );
-    let kind = ConnKind::Postgres;
-    let accepted = Event::Accepted { conn: ConnId(2), kind, remote: "x".into() };
-    world.push(ARBITER, 0, NodeInput::Event(Box::new(accepted)));
+    world.accept(ARBITER, ConnId(2), ConnKind::Postgres);
     world.run(Duration::from_secs(6));
     assert!(world.received(ARBITER, ConnId(2), "is an arbiter and accepts no clients"));
 }

@@ -69,7 +69,7 @@ fn disconnect_frees_unread_results() {
     let mut world = two_clients();
     assert!(!world.returns(0, STALLED, LONG, "SELECT 30"));
     assert_result_waits(&mut world);
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: STALLED })));
+    world.disconnect(0, STALLED);
     assert_budget_free(&mut world);
 }
 

@@ -92,9 +92,7 @@ impl Cluster {
     fn connect(&mut self, user: &str, database: &str) {
         self.conn.0 += 1;
         self.client = Client::new(Login { user, database, password: None, nonce: "" });
-        let accepted =
-            Event::Accepted { conn: self.conn, kind: ConnKind::Admin, remote: "x".into() };
-        self.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+        self.world.accept(0, self.conn, ConnKind::Admin);
         self.exchange(|out| {
             client::startup_packet(out, 0, &[("user", user), ("database", database)])
         })

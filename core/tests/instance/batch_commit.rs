@@ -3,7 +3,7 @@
 use super::batches::pipeline;
 use super::commit_cost::requests;
 use super::distributed::{accounts_in, one_account_per_set, replica_sets};
-use super::transaction_budgets::simple_query;
+use super::transaction_budgets::{cost_of, simple_query};
 use super::*;
 use basalt_core::message::{Response, ResponseKind};
 
@@ -65,7 +65,7 @@ fn a_function_a_procedure_and_a_pipeline_take_one_round_trip() {
     let call = format!("call p({a}, {b})");
     world.expect(0, A, &[(&procedure, "CREATE"), (&call, "CALL")]);
     for request in [simple_query(&call), pipeline(&format!("{ADD} $1"), [a, b], false)] {
-        let cost = world.cost_of(0, vec![request]);
+        let cost = cost_of(world, 0, vec![request]);
         assert!(cost.round_trips < 1.1, "{cost:?}");
     }
     bank.expect_balances(106);

@@ -1,6 +1,7 @@
 //! Tests of pipelined executions that run as a batch.
 
 use super::distributed::{one_account_per_set, replica_sets};
+use super::transaction_budgets::cost_of;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -44,7 +45,7 @@ fn a_batch_costs_a_few_messages_per_replica_set() {
             first..first + 500,
             parses_each,
         );
-        let cost = world.cost_of(0, vec![request]);
+        let cost = cost_of(&mut world, 0, vec![request]);
         assert_eq!(completions(&world), 500);
         assert!(cost.messages <= 30.0, "{cost:?}");
     }
@@ -59,7 +60,7 @@ fn merged_inserts_are_published_in_the_order_of_their_executions() {
         create table high partition of t for values from (5) to (10)";
     let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
     world.expect(0, A, &[(schema, "CREATE TABLE"), (slot, "SELECT 1")]);
-    world.cost_of(0, vec![pipeline("insert into t values ($1)", [7, 2, 9, 1, 5, 3], false)]);
+    cost_of(&mut world, 0, vec![pipeline("insert into t values ($1)", [7, 2, 9, 1, 5, 3], false)]);
     assert_eq!(completions(&world), 6);
     let ids = "select '<' || string_agg(right(data, 1), '') || '>'
         from pg_logical_slot_get_changes('s', null, null) where data like 'table%'";
@@ -97,7 +98,7 @@ fn every_kind_of_statement_is_batched_and_answered_in_order() {
             let set = format!("set default_transaction_isolation = '{level}'");
             world.expect(1, A, &[(&set, "SET")]);
             for sql in &statements {
-                let cost = world.cost_of(1, vec![pipeline(sql, 1..=500, false)]);
+                let cost = cost_of(&mut world, 1, vec![pipeline(sql, 1..=500, false)]);
                 println!("{placement}, {level}: {} messages for {sql}", cost.messages);
                 assert_eq!(returned(&world, 1), Vec::from_iter(1..=500), "{sql}");
                 // Unlocked rows must be read in order at READ COMMITTED.
@@ -172,7 +173,8 @@ fn a_batch_is_routed_to_partitions() {
             create table low partition of t for values from (1) to (101);
             create table high partition of t for values from (101) to (301)";
         world.expect(0, A, &[(schema, "CREATE TABLE")]);
-        let cost = world.cost_of(0, vec![pipeline("insert into t values ($1)", 1..=250, false)]);
+        let cost =
+            cost_of(&mut world, 0, vec![pipeline("insert into t values ($1)", 1..=250, false)]);
         assert_eq!(completions(&world), 250);
         assert!(cost.messages <= 30.0, "{cost:?}");
         world.exchange(0, A, pipeline("insert into t values ($1)", 299..=302, false));

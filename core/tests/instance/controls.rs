@@ -16,7 +16,7 @@ fn control(world: &mut World, command: Control) -> SqlResult<String> {
 pub(super) fn ask(world: &mut World, body: Body) -> SqlResult<String> {
     let msg = Msg::new(0, body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
-    world.push(0, MS, NodeInput::Event(Box::new(event)));
+    world.push(0, MS, event);
     loop {
         world.step();
         match world.operator_replies.pop() {

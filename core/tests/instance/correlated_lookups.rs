@@ -1,7 +1,7 @@
 //! Tests of correlated subplans on several replica sets: their round trips, rows and errors.
 
 use super::optimizer::shop;
-use super::transaction_budgets::simple_query;
+use super::transaction_budgets::{cost_of, simple_query};
 
 /// Subqueries that depend on a customer `c`.
 const SUBQUERIES: [&str; 10] = [
@@ -42,7 +42,7 @@ fn outer_rows_share_their_round_trips() {
         ] {
             let (expected, found) = (one.examine(&sql), three.examine(&sql));
             assert_eq!(found.0, expected.0, "{sql}");
-            let cost = three.world.cost_of(0, vec![simple_query(&sql)]);
+            let cost = cost_of(&mut three.world, 0, vec![simple_query(&sql)]);
             let counts = format!("{cost:?}, {} and {} rows", expected.1, found.1);
             println!("{counts}");
             if cost.round_trips > 10.0 || found.1 > 3 * expected.1 {

@@ -2,8 +2,6 @@
 //! `scripts/databases.txt`.
 
 use basalt_base::DatabaseId;
-use basalt_pgwire::client;
-use bytes::BytesMut;
 
 use super::distributed::replica_sets;
 use super::golden::Session;
@@ -13,26 +11,6 @@ use super::*;
 const ADMIN: ConnId = ConnId(1);
 const A: ConnId = ConnId(2);
 const B: ConnId = ConnId(3);
-
-impl World {
-    /// Connects to `database` as the superuser, and runs the cluster for one second.
-    pub(super) fn connect_to(&mut self, at: usize, conn: ConnId, database: &str) {
-        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-        self.push(at, 0, NodeInput::Event(Box::new(accepted)));
-        let mut startup = BytesMut::new();
-        client::startup_packet(&mut startup, 0, &[("user", "admin"), ("database", database)]);
-        self.send(at, conn, startup.to_vec());
-        self.run(Duration::from_secs(1));
-    }
-
-    fn disconnect(&mut self, at: usize, conn: ConnId) {
-        self.push(at, 0, NodeInput::Event(Box::new(Event::Closed { conn })));
-    }
-
-    fn assert_received(&self, at: usize, conn: ConnId, text: &str) {
-        assert!(self.received(at, conn, text), "no {text}: {:?}", self.response(at, conn));
-    }
-}
 
 /// Returns three replica sets with the database `shop`, to which `A` is connected on instance 1.
 /// Its table `account` has 500 rows.

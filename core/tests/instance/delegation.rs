@@ -2,6 +2,7 @@
 
 use super::commit_cost::requests;
 use super::distributed::replica_sets;
+use super::transaction_budgets::cost_of;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -52,7 +53,7 @@ fn cluster() -> World {
                 .is_some_and(|owner| owner != state.replicas.own_group())
         });
         if is_remote {
-            world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+            world.disconnect(0, A);
             world.connect_to(0, A, &name);
             world.expect(0, A, &[(SCHEMA, "CREATE PROCEDURE")]);
             return world;
@@ -138,7 +139,7 @@ fn a_setting_is_reset_to_the_default_of_its_session() {
     let database = database_of(&world);
     let set_default = format!("alter database {database} set app.who = 'guest'");
     world.expect(0, A, &[(&set_default, "ALTER DATABASE")]);
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.disconnect(0, A);
     world.connect_to(0, A, &database);
     world.expect(0, A, &[("set app.who = 'ann'", "SET"), (&insert("plain"), "<1>")]);
     world.expect(0, A, &[(&insert("default"), "guest.")]);
@@ -226,7 +227,7 @@ fn cluster_with_clerk() -> World {
          alter database {database} set work_mem = '7MB'"
     );
     world.expect(0, A, &[(&schema, "ALTER DATABASE")]);
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.disconnect(0, A);
     world.connect_to(0, A, &database);
     let call = "select value_of('41 + 1')";
     world.expect(0, A, &[("set session authorization clerk", "SET"), (call, "42"), (call, "42")]);
@@ -285,7 +286,7 @@ fn messages(world: &mut World, sql: &str, params: &[u32]) -> f64 {
     basalt_pgwire::client::extended_query(&mut request, sql, &params);
     // The last notices about the previous transaction must not count.
     world.run(Duration::from_millis(50));
-    world.cost_of(0, vec![request.to_vec()]).messages
+    cost_of(world, 0, vec![request.to_vec()]).messages
 }
 
 #[test]

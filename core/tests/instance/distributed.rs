@@ -1037,7 +1037,7 @@ fn a_lost_boot_id_is_requested_again() {
     let peer = world.state(1, |state| state.env.instance_id());
     let peer = world.state(0, |state| state.rpc.address_of(&state.replicas, peer)).unwrap();
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
-        world.push(0, 0, NodeInput::Event(Box::new(event)));
+        world.push(0, 0, event);
     }
     world.query(0, ConnId(1), &format!("select from account where id = {id}"));
     world.run(Duration::from_millis(50));

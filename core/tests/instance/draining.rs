@@ -111,7 +111,7 @@ fn promotion_under_load_fails_no_transaction() {
 }
 
 fn stop(world: &mut World, at: usize) {
-    world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.push(at, 0, Event::Shutdown);
 }
 
 #[test]

@@ -19,7 +19,7 @@ impl Session {
         let conn = ConnId(1_000 + world.last_input_id);
         let remote = "192.0.2.1:4000".into();
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote };
-        world.push(at, 0, NodeInput::Event(Box::new(accepted)));
+        world.push(at, 0, accepted);
         let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
         let mut session = Session { at, conn, decoder: client::Client::new(login) };
         let parameters = [("user", "admin"), ("options", options)];

@@ -155,7 +155,7 @@ fn copies_that_advertise_the_addresses_of_their_originals_disturb_nothing() {
             if round == 60 {
                 let status = ask(&mut world, Body::Status { request: 1 }).unwrap();
                 assert!(status.contains("a second process claims to be instance"), "{status}");
-                world.push(copies[2], 0, NodeInput::Event(Box::new(Event::Shutdown)));
+                world.push(copies[2], 0, Event::Shutdown);
             }
             world.run(Duration::from_millis(50));
             assert!((0..3).all(|at| world.state(at, State::is_ready)), "round {round}");

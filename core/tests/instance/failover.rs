@@ -277,7 +277,7 @@ fn in_flight_response_is_accepted_after_link_failure() {
     world.query(other, CONN, UPDATE);
     world.run(Duration::from_millis(2));
     let peer = PeerAddr::new(world.nodes[leader].config.address.as_str());
-    world.push(other, 0, NodeInput::Event(Box::new(Event::LinkDown { peer })));
+    world.push(other, 0, Event::LinkDown { peer });
     assert_eq!(world.response(other, CONN), None);
     world.run(Duration::from_secs(1));
     assert!(world.received(other, CONN, "UPDATE 1"), "{:?}", world.response(other, CONN));
@@ -290,8 +290,8 @@ fn transaction_survives_a_connection_reset_but_not_a_lasting_link_failure() {
     for (outage_ms, expected) in [(20, "COMMIT"), (500, "40001")] {
         world.expect(other, CONN, &[("begin", "BEGIN"), (UPDATE, "UPDATE 1")]);
         let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
-        world.push(leader, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
-        world.push(leader, outage_ms * MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
+        world.push(leader, 0, Event::LinkDown { peer: peer.clone() });
+        world.push(leader, outage_ms * MS, Event::LinkUp { peer });
         world.run(Duration::from_secs(1));
         world.expect(other, CONN, &[("commit", expected)]);
     }
@@ -521,8 +521,8 @@ fn broken_connection_to_the_leader_starts_the_election_without_random_delay() {
         world.kill(leader);
         for at in (0..3).filter(|at| *at != leader) {
             let peer = PeerAddr::new(world.nodes[leader].config.address.as_str());
-            world.push(at, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
-            world.push(at, 500 * MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
+            world.push(at, 0, Event::LinkDown { peer: peer.clone() });
+            world.push(at, 500 * MS, Event::LinkUp { peer });
         }
         world.run(timeout + Duration::from_millis(18));
         assert_eq!(world.leaders(GroupId(1)).len(), 1);

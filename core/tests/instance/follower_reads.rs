@@ -22,12 +22,7 @@ struct Client {
 impl Client {
     /// Connects to node `at` with the startup `settings`.
     fn connect(world: &mut World, at: usize, conn: ConnId, settings: &[(&str, &str)]) -> Client {
-        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-        world.push(at, 0, NodeInput::Event(Box::new(accepted)));
-        let pairs = [("user", "admin")].iter().chain(settings);
-        let body = pairs.map(|(name, value)| format!("{name}\0{value}\0")).collect::<String>();
-        let length = (body.len() as u32 + 9).to_be_bytes();
-        world.send(at, conn, [&length[..], &[0, 3, 0, 0], body.as_bytes(), &[0]].concat());
+        world.begin_login_with(at, conn, settings);
         let client = Client { at, conn };
         client.wait(world);
         client
@@ -146,7 +141,7 @@ fn draining_follower_finishes_its_transactions_and_opens_no_more() {
     first.expect(&mut world, "begin isolation level serializable, read only", "BEGIN");
     first.expect(&mut world, POINT, "SELECT 1");
     let follower = (0..3).find(|at| metrics(&world, *at).follower_reads == 1).unwrap();
-    world.push(follower, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.push(follower, 0, Event::Shutdown);
     world.run(Duration::from_secs(2));
     second.expect(&mut world, "begin isolation level serializable, read only", "BEGIN");
     second.expect(&mut world, POINT, "SELECT 1");

@@ -7,7 +7,7 @@ const A: ConnId = ConnId(1);
 
 /// Returns the messages per execution of `query` through node 0, for the values 1 to 20 of `$`.
 /// Each execution must return `expected`.
-fn messages(world: &mut World, query: &str, expected: &str) -> Vec<u32> {
+fn messages(world: &mut World, query: &str, expected: &str) -> Vec<u64> {
     let count = |value: u32| {
         world.run(Duration::from_millis(50));
         let before = world.rpc_messages;
@@ -17,7 +17,7 @@ fn messages(world: &mut World, query: &str, expected: &str) -> Vec<u32> {
         assert!(world.received(0, A, expected), "{query}: {:?}", world.response(0, A));
         world.rpc_messages - before
     };
-    let mut counts: Vec<u32> = (1..=20).map(count).collect();
+    let mut counts: Vec<u64> = (1..=20).map(count).collect();
     counts.sort_unstable();
     counts
 }
@@ -33,7 +33,7 @@ fn read_by_a_covering_index_takes_two_messages_on_any_number_of_replica_sets() {
         world.run(Duration::from_secs(2));
         let covered = "select id, title from post where author = $";
         let local = messages(&mut world, covered, "SELECT 10");
-        assert!(local[0] >= 2 * (sets as u32 - 1), "{sets} sets: {local:?}");
+        assert!(local[0] >= 2 * (sets as u64 - 1), "{sets} sets: {local:?}");
         world.expect(0, A, &[("alter index by_author set (global)", "ALTER INDEX")]);
         world.run(Duration::from_secs(2));
         for (query, expected) in [

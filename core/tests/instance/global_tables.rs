@@ -50,7 +50,7 @@ fn drop_statement_requests(world: &mut World) {
 pub fn report_link(world: &mut World, to: usize, event: fn(PeerAddr) -> Event<Msg>) {
     let peer = PeerAddr::new(world.nodes[to].config.address.as_str());
     for at in (0..world.nodes.len()).filter(|at| *at != to) {
-        world.push(at, 0, NodeInput::Event(Box::new(event(peer.clone()))));
+        world.push(at, 0, event(peer.clone()));
     }
 }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use basalt_base::ConnId;
 use basalt_pgwire::client::{self, Client, ClientEvent, Login, Reply, ResultEnd, ServerError};
-use basalt_runtime::{ConnKind, Event};
+use basalt_runtime::ConnKind;
 use bytes::{Bytes, BytesMut};
 
-use crate::world::{NodeInput, World};
+use crate::world::World;
 
 const FIRST_CONN: ConnId = ConnId(7);
 const STEP: Duration = Duration::from_millis(5);
@@ -41,9 +41,7 @@ impl Session {
     }
 
     fn log_in(&mut self) -> ClientEvent {
-        let (conn, kind) = (self.conn, ConnKind::Admin);
-        let accepted = Event::Accepted { conn, kind, remote: "x".into() };
-        self.world.push(self.at, 0, NodeInput::Event(Box::new(accepted)));
+        self.world.accept(self.at, self.conn, ConnKind::Admin);
         let mut startup = BytesMut::new();
         self.client.startup(&mut startup);
         self.exchange(startup)
@@ -57,7 +55,7 @@ impl Session {
             (self.client, self.conn) = (old_client, old_conn);
             return format!("FATAL {}", error.message());
         }
-        self.world.push(self.at, 0, NodeInput::Event(Box::new(Event::Closed { conn: old_conn })));
+        self.world.disconnect(self.at, old_conn);
         "CONNECTED".to_owned()
     }
 

@@ -117,15 +117,13 @@ fn statements_elsewhere_are_forwarded_whole() {
     // The copy's home is not on the first replica set, whose requests are counted.
     let copy = (0..20).map(|n| format!("copy_{n}")).find(|name| {
         let create = format!("create database {name} template basalt");
-        (1..3).for_each(|at| {
-            world.push(at, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })))
-        });
+        (1..3).for_each(|at| world.disconnect(at, A));
         world.expect(0, A, &[(&create, "CREATE DATABASE")]);
         let home = home_of(&world, name);
         world.run(Duration::from_secs(2));
         world.state(0, |state| !state.replicas.owns(home.first()))
     });
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
+    world.disconnect(0, A);
     world.connect_to(0, A, &copy.unwrap());
     for (sql, result) in [
         ("insert into team default values returning '<' || id || '>'", "<21>"),

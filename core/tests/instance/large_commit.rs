@@ -185,7 +185,7 @@ fn large_commit_aborts_when_client_disconnects() {
     let leader = world.leaders(GroupId(1))[0];
     world.query(leader, LONG, "update t set v = 2");
     run_to_intents(&mut world, leader, 2);
-    world.push(leader, 0, NodeInput::Event(Box::new(Event::Closed { conn: LONG })));
+    world.disconnect(leader, LONG);
     assert!(world.returns(leader, SHORT, "update t set v = 3 where id = 1", "UPDATE 1"));
     assert!(world.returns(leader, SHORT, SUM, "sum5002"), "{:?}", world.response(leader, SHORT));
     world.check_stores();
@@ -552,7 +552,7 @@ fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
     let instance = world.nodes[leader].instance.as_ref().unwrap().state().clone();
     let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(create::create_snapshot(instance, GroupId(1)));
-    world.push(leader, 0, NodeInput::Event(Box::new(Event::Tick)));
+    world.push(leader, 0, Event::Tick);
     world.nodes[leader].write_time = MS / 5;
     world.run(Duration::from_secs(2));
     world.kill(leader);

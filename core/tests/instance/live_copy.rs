@@ -12,7 +12,7 @@ use basalt_core::internals::state::InstanceHandle;
 use basalt_core::internals::{Applier, Row, Rows, Shape, SlotClient};
 use basalt_exec::key_encoding;
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
-use basalt_plugin_abi::protocol::{Reply, decode, encode};
+use basalt_plugin_abi::protocol::{Reply, decode};
 use basalt_session::Interrupt;
 use basalt_types::Datum;
 
@@ -73,7 +73,7 @@ impl Pair {
         for at in 0..self.copy.nodes.len() {
             for (number, request) in std::mem::take(&mut self.copy.nodes[at].network_requests) {
                 if let Some(result) = self.perform(at, number, decode(&request).unwrap()) {
-                    respond(&mut self.copy, at, number, &result);
+                    self.copy.complete_network_request(at, number, &result);
                 }
             }
         }
@@ -84,7 +84,7 @@ impl Pair {
                 link.waiting_read = None;
                 *self.traffic[0].entry(link.to).or_default() += bytes.len() as u64;
                 *self.traffic[1].entry(*at).or_default() += bytes.len() as u64;
-                respond(&mut self.copy, *at, number, &Ok(Reply::Bytes(bytes)));
+                self.copy.complete_network_request(*at, number, &Ok(Reply::Bytes(bytes)));
             }
         }
     }
@@ -107,9 +107,7 @@ impl Pair {
                 }
                 self.last_conn.0 += 1;
                 let (to, conn) = (to.unwrap_or(0), self.last_conn);
-                let accepted =
-                    Event::Accepted { conn, kind: ConnKind::Admin, remote: "copy".into() };
-                self.source.push(to, 0, NodeInput::Event(Box::new(accepted)));
+                self.source.accept(to, conn, ConnKind::Admin);
                 self.links.insert((at, number), Link { to, conn, waiting_read: None });
                 return Some(Ok(Reply::Accepted { connection: number, peer: "source".into() }));
             }
@@ -120,7 +118,7 @@ impl Pair {
             NetworkRequest::Send { connection, bytes } => {
                 let Link { to, conn, .. } = self.links[&(at, connection)];
                 let event = Event::Bytes { conn, bytes: bytes.into() };
-                self.source.push(to, 0, NodeInput::Event(Box::new(event)));
+                self.source.push(to, 0, event);
             }
             NetworkRequest::Close { connection } => {
                 self.links.remove(&(at, connection));
@@ -200,11 +198,6 @@ impl Pair {
         let error = self.ask_copy("select last_error from pg_stat_subscription_stats");
         panic!("{sql} never returns {wanted}: {error}");
     }
-}
-
-fn respond(copy: &mut World, at: usize, number: u64, result: &NetworkResult) {
-    let (exchange, message) = (PluginExchange::Outbound(number), encode(result).into());
-    copy.push(at, 0, NodeInput::Event(Box::new(Event::Plugin { exchange, message })));
 }
 
 /// Returns a source with `sets[0]` replica sets that has run `statements`, and an empty cluster

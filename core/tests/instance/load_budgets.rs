@@ -119,7 +119,7 @@ fn run(world: &mut World, rng: &mut Rng, workload: Workload, count: u32) -> (f64
     world.run(Duration::from_millis(20));
     let commits = f64::from(count - conflicts);
     let entries = (last_indexes(world) - entries) as f64;
-    (f64::from(world.rpc_messages - messages) / commits, entries / commits)
+    ((world.rpc_messages - messages) as f64 / commits, entries / commits)
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn long_query_releases_its_memory() {
         world.run(Duration::from_millis(10));
         assert!(memory_used(&world) > 0);
         if client_disconnects {
-            world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: LONG })));
+            world.disconnect(0, LONG);
             world.run(Duration::from_millis(100));
         } else {
             world.run(Duration::from_secs(2));
@@ -212,7 +212,7 @@ fn forwarded_statement_outlasts_rpc_timeout_and_is_canceled_on_disconnect() {
     assert!(world.response(other, SHORT).is_none());
     assert!(running(&world));
     let closed = Event::Closed { conn: SHORT };
-    world.push(other, 0, NodeInput::Event(Box::new(closed)));
+    world.push(other, 0, closed);
     world.run(Duration::from_secs(1));
     assert!(!running(&world));
 }
@@ -648,7 +648,7 @@ fn up_to_date_instance_is_polled_once_and_not_named_in_warning() {
     }
     isolate(&mut world, isolated);
     let peer = PeerAddr::new(world.nodes[isolated].config.address.as_str());
-    world.push(at, 0, NodeInput::Event(Box::new(Event::LinkDown { peer })));
+    world.push(at, 0, Event::LinkDown { peer });
     world.run(Duration::from_secs(2));
     world.nodes[at].ring_reached_requests.clear();
     let create = "create table w (id int primary key)";

@@ -37,7 +37,7 @@ fn single_instance(kind: TableKind) -> World {
 }
 
 fn shut_down(world: &mut World, at: usize) {
-    world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.push(at, 0, Event::Shutdown);
     world.run(Duration::from_secs(1));
     assert_eq!(world.nodes[at].stopped, Some(StopReason::Shutdown));
     world.kill(at);

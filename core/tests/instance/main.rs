@@ -140,9 +140,7 @@ use std::time::Duration;
 use basalt_base::{ConnId, GroupId, InstanceId, LogIndex};
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft::Message;
-use basalt_runtime::{
-    ConnKind, DiskOp, Effect, Event, Mono, Now, PeerAddr, PluginExchange, StopReason, Wall,
-};
+use basalt_runtime::{ConnKind, DiskOp, Effect, Event, Mono, Now, PeerAddr, StopReason, Wall};
 use basalt_storage::model_disk::ModelDisk;
 use bytes::Bytes;
 
@@ -238,7 +236,7 @@ fn cluster_recovers_after_all_instances_are_killed() {
 fn clean_shutdown_transfers_leadership_first() {
     let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
-    world.push(leader, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.push(leader, 0, Event::Shutdown);
     world.run(Duration::from_millis(200));
     assert_eq!(world.nodes[leader].stopped, Some(StopReason::Shutdown));
     world.kill(leader);
@@ -433,7 +431,7 @@ fn join_replies_are_queued_only_while_joining_and_are_bounded() {
         let body = Body::JoinReply(reply());
         let from = PeerAddr::new("i2:3301");
         let event = Event::Peer { from, msg: Msg::new(0, body) };
-        world.push(0, MS, NodeInput::Event(Box::new(event)));
+        world.push(0, MS, event);
     }
     world.run(Duration::from_secs(1));
     assert_eq!(world.state(0, |s| s.membership.join_reply_count()), 0);
@@ -488,7 +486,7 @@ fn expelled_instance_stops_even_if_it_was_offline() {
         let body = Body::Expel { request: 1, uuid, force: true };
         let from = PeerAddr::new("operator:1");
         let event = Event::Peer { from, msg: Msg::new(0, body) };
-        world.push(contacted, MS, NodeInput::Event(Box::new(event)));
+        world.push(contacted, MS, event);
         world.run(Duration::from_secs(3));
         if offline {
             world.start(expelled);
@@ -548,8 +546,7 @@ fn unauthenticated_connection_times_out() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
-    let event = Event::Accepted { conn: ConnId(1), kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, NodeInput::Event(Box::new(event)));
+    world.accept(0, ConnId(1), ConnKind::Postgres);
     world.connect(0, ConnId(2));
     world.run(Duration::from_secs(58));
     assert_eq!(world.state(0, |s| s.clients.count()), 2);
@@ -685,8 +682,7 @@ fn admin_connection_bypasses_connection_limit() {
     world.start(0);
     world.run(Duration::from_secs(2));
     let mut open_now = |conn: u64, kind: ConnKind| {
-        let event = Event::Accepted { conn: ConnId(conn), kind, remote: "x".into() };
-        world.push(0, 0, NodeInput::Event(Box::new(event)));
+        world.accept(0, ConnId(conn), kind);
         world.run(Duration::from_millis(1));
         world.state(0, |s| s.clients.count())
     };
@@ -708,8 +704,7 @@ fn rejected_clients_get_an_error_after_their_startup_message() {
     world.start(0);
     world.run(Duration::from_secs(2));
     for conn in (1..=250).map(ConnId) {
-        let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
-        world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+        world.accept(0, conn, ConnKind::Postgres);
         world.run(Duration::from_millis(1));
         assert_eq!(world.state(0, |s| s.clients.rejected_count()), 1, "{conn:?} should be pending");
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
@@ -722,9 +717,7 @@ fn rejected_clients_get_an_error_after_their_startup_message() {
         );
     }
     // A client that never sends a startup message is disconnected after a timeout.
-    let accepted =
-        Event::Accepted { conn: ConnId(251), kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+    world.accept(0, ConnId(251), ConnKind::Postgres);
     world.run(Duration::from_secs(6));
     assert_eq!(world.state(0, |s| s.clients.rejected_count()), 0);
 }

@@ -172,7 +172,7 @@ fn new_replica_set_leader_is_found_while_ring_has_no_leader() {
     let first = world.leaders(GroupId(1))[0];
     world.kill(first);
     let peer = PeerAddr::new(world.nodes[first].config.address.as_str());
-    world.push(3, 0, NodeInput::Event(Box::new(Event::LinkDown { peer })));
+    world.push(3, 0, Event::LinkDown { peer });
     world.run(Duration::from_secs(2));
     let insert = "insert into t values (2)";
     assert!(world.returns(3, CONN, insert, "INSERT 0 1"), "{:?}", world.response(3, CONN));

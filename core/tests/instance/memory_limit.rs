@@ -547,7 +547,7 @@ fn leader_with_a_slow_disk_stays_within_its_limit() {
             assert!(allocated <= LIMIT + LIMIT / 10, "{factor} replicas: {allocated} bytes");
             // A leader learns of its WAL buffers from the host's measurements.
             let measured = basalt_runtime::AllocatorMemory { allocated, resident: allocated };
-            world.push(slow, 0, NodeInput::Event(Box::new(Event::Memory(measured))));
+            world.push(slow, 0, Event::Memory(measured));
         }
     }
 }

@@ -111,7 +111,7 @@ fn listener_survives_instances_that_have_nothing_to_deliver() {
         // An instance that has never notified crashes, and then the sender shuts down.
         for (at, is_clean) in [(1, false), (0, true)] {
             if is_clean {
-                world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+                world.push(at, 0, Event::Shutdown);
                 world.run(Duration::from_secs(5));
             }
             world.kill(at);

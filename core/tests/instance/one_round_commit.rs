@@ -126,7 +126,7 @@ fn a_paused_coordinator_does_not_take_a_forgotten_commit_for_an_abort() {
         matches!(msg.body(), Body::Response(Response { kind: ResponseKind::Failed(_), .. }))
     };
     let deadline = world.now + 1_000 * MS;
-    while !is_answer(&world.inputs[&world.queue.peek().unwrap().0.1].2) {
+    while !is_answer(&world.queue.values().next().unwrap().2) {
         assert!(world.now < deadline, "the primary should answer that it has no decision");
         world.step();
     }

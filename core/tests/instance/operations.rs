@@ -33,7 +33,7 @@ fn expel_second_set(world: &mut World, force: bool) -> SqlResult<String> {
 
 /// Returns the response of node `at` to a monitoring request.
 fn inspect(world: &mut World, at: usize, subject: basalt_runtime::Inspect) -> String {
-    world.push(at, 0, NodeInput::Event(Box::new(Event::Inspect { request: 1, subject })));
+    world.push(at, 0, Event::Inspect { request: 1, subject });
     world.run(Duration::from_millis(1));
     std::mem::take(&mut world.nodes[at].inspect_response)
 }

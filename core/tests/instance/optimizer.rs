@@ -2,7 +2,7 @@
 
 use super::distributed::replica_sets;
 use super::golden::Session;
-use super::transaction_budgets::simple_query;
+use super::transaction_budgets::{cost_of, simple_query};
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -343,7 +343,7 @@ fn limit_above_a_filter_or_sorted_groups_needs_few_round_trips() {
         ("select distinct customer from orders order by 1 limit 100", 3.0),
         ("select customer, sum(total) from orders group by 1 order by 1 limit 100", 3.0),
     ] {
-        let cost = session.world.cost_of(0, vec![simple_query(sql)]);
+        let cost = cost_of(&mut session.world, 0, vec![simple_query(sql)]);
         println!("{sql}: {cost:?}");
         assert!(cost.round_trips <= round_trips, "{sql}: {cost:?}");
     }

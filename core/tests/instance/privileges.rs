@@ -1,6 +1,6 @@
 //! Tests of privilege checks: ownership, views, functions, roles and user management.
 
-use basalt_pgwire::client::{self, Client, ClientEvent, Login};
+use basalt_pgwire::client::{Client, ClientEvent, Login};
 use bytes::BytesMut;
 
 use super::*;
@@ -25,8 +25,7 @@ pub(super) fn with_ann(statements: &[(&str, &str)]) -> World {
 pub(super) fn log_in(world: &mut World, at: usize, conn: ConnId) -> Result<(), String> {
     let login =
         Login { user: "ann", database: "basalt", password: Some("Secret-word1"), nonce: "n" };
-    let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(at, 0, NodeInput::Event(Box::new(accepted)));
+    world.accept(at, conn, ConnKind::Postgres);
     let (mut client, mut out) = (Client::new(login), BytesMut::new());
     client.startup(&mut out);
     while !out.is_empty() {
@@ -413,11 +412,7 @@ fn role_can_be_set_in_startup_message() {
     let mut world = with_ann(&[("create table t (id int primary key)", "CREATE TABLE")]);
     for (conn, role, expected) in [(3, "ann", "is_superuseroff"), (4, "nobody", "FATAL")] {
         let conn = ConnId(conn);
-        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-        world.push(0, 0, NodeInput::Event(Box::new(accepted)));
-        let mut out = BytesMut::new();
-        client::startup_packet(&mut out, 0, &[("user", "admin"), ("role", role)]);
-        world.send(0, conn, out.to_vec());
+        world.begin_login_with(0, conn, &[("role", role)]);
         world.run(Duration::from_secs(1));
         assert!(world.received(0, conn, expected), "{role}: {:?}", world.response(0, conn));
     }

@@ -12,7 +12,7 @@ fn recover(world: &mut World, at: usize, plan: Option<&str>) -> String {
     let body = Body::Recover { request: 1, plan: plan.map(str::to_owned) };
     let from = PeerAddr::new("operator");
     let event = Event::Peer { from, msg: Msg::new(0, body) };
-    world.push(at, 0, NodeInput::Event(Box::new(event)));
+    world.push(at, 0, event);
     world.run(Duration::from_secs(4));
     let Some(Body::CommandReply { outcome, .. }) = world.operator_replies.pop() else {
         panic!("no reply")

@@ -429,8 +429,8 @@ fn lost_sequence_request_is_retried() {
         world.run(Duration::from_millis(200));
         world.nodes[at].drops_outgoing = |_| false;
         let peer = PeerAddr::new(world.nodes[1 - at].config.address.as_str());
-        world.push(at, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
-        world.push(at, MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
+        world.push(at, 0, Event::LinkDown { peer: peer.clone() });
+        world.push(at, MS, Event::LinkUp { peer });
         world.run(Duration::from_secs(3));
         assert!(world.received(at, A, "INSERT 0 3"), "{at}: {:?}", world.response(at, A));
     }
@@ -537,7 +537,7 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
     let expel = |world: &mut World, name: &str| {
         let body = Body::ExpelReplicaset { request: 1, name: name.into(), force: false };
         let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
-        world.push(0, 0, NodeInput::Event(Box::new(event)));
+        world.push(0, 0, event);
     };
     let ring = |world: &World| world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.clone());
     assert!(ring(&world).owns_buckets(GroupId(2)));
@@ -643,7 +643,7 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     assert!(served_buckets(&world, 0) < 3000 && served_buckets(&world, 1) == 0);
     let body = Body::ExpelReplicaset { request: 1, name: "default_2".into(), force: false };
     let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
-    world.push(0, 0, NodeInput::Event(Box::new(event)));
+    world.push(0, 0, event);
     world.run(Duration::from_secs(15));
     assert!(world.state(0, |s| {
         s.replicas.ring.as_ref().unwrap().state.feed_sources().contains(&GroupId(2))

@@ -283,7 +283,7 @@ fn io_error_on_peer_file_does_not_prevent_startup() {
 pub(super) fn expel(world: &mut World, contacted: usize, uuid: uuid::Uuid) {
     let body = Body::Expel { request: 1, uuid, force: true };
     let event = Event::Peer { from: PeerAddr::new("operator:1"), msg: Msg::new(0, body) };
-    world.push(contacted, MS, NodeInput::Event(Box::new(event)));
+    world.push(contacted, MS, event);
     world.run(Duration::from_secs(3));
 }
 

@@ -3,8 +3,6 @@
 use basalt_base::Timestamp;
 use basalt_cluster::RingEntry;
 use basalt_cluster::slots::SlotEntry;
-use basalt_pgwire::client;
-use bytes::BytesMut;
 
 use super::*;
 use basalt_core::internals::txn::remote::global_copies::announce;
@@ -25,11 +23,7 @@ fn cluster() -> World {
 }
 
 fn connect_for_replication(world: &mut World, at: usize, conn: ConnId) {
-    let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
-    world.push(at, 0, NodeInput::Event(Box::new(accepted)));
-    let mut startup = BytesMut::new();
-    client::startup_packet(&mut startup, 0, &[("user", "admin"), ("replication", "database")]);
-    world.send(at, conn, startup.to_vec());
+    world.begin_login_with(at, conn, &[("replication", "database")]);
     world.run(Duration::from_secs(1));
 }
 
@@ -85,7 +79,7 @@ fn exported_snapshot_and_temporary_slot_end_with_their_command_and_session() {
     );
     world.expect(1, STREAM, &[("select 1", "SELECT 1")]);
     world.expect(0, SQL, &[(&import, "C22023"), ("rollback", "ROLLBACK")]);
-    world.push(1, 0, NodeInput::Event(Box::new(Event::Closed { conn: STREAM })));
+    world.disconnect(1, STREAM);
     world.run(Duration::from_secs(1));
     world.expect(0, SQL, &[("select * from pg_replication_slots", "SELECT 0")]);
 }
@@ -96,7 +90,7 @@ fn temporary_slot_can_be_created_again_as_soon_as_its_session_has_ended() {
     connect_for_replication(&mut world, 1, OTHER);
     let create = "CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput";
     world.expect(1, STREAM, &[(create, "consistent_point")]);
-    world.push(1, 0, NodeInput::Event(Box::new(Event::Closed { conn: STREAM })));
+    world.disconnect(1, STREAM);
     world.expect(1, OTHER, &[(create, "consistent_point")]);
 }
 

@@ -124,7 +124,7 @@ fn rolling_restart_fails_no_transaction_and_pauses_briefly() {
     run_until(world, terminals, |world| world.now >= warm_at);
     let mut pauses_ms = Vec::new();
     for at in 0..NODES {
-        world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+        world.push(at, 0, Event::Shutdown);
         let stopping = run_until(world, terminals, |world| world.nodes[at].stopped.is_some());
         let is_listed = world.state(at, |state| {
             let mut sets = state.replicas.ring.as_ref().unwrap().state.replicasets.values();
@@ -135,14 +135,14 @@ fn rolling_restart_fails_no_transaction_and_pauses_briefly() {
         let peer = PeerAddr::new(world.nodes[at].config.address.as_str());
         for other in (0..NODES).filter(|other| *other != at) {
             let event = Event::LinkDown { peer: peer.clone() };
-            world.push(other, MS, NodeInput::Event(Box::new(event)));
+            world.push(other, MS, event);
         }
         let restart_at = world.now + 300 * MS;
         let absent = run_until(world, terminals, |world| world.now >= restart_at);
         world.start(at);
         for other in (0..NODES).filter(|other| *other != at) {
             let event = Event::LinkUp { peer: peer.clone() };
-            world.push(other, MS, NodeInput::Event(Box::new(event)));
+            world.push(other, MS, event);
         }
         let starting = run_until(world, terminals, |world| world.state(at, State::is_ready));
         pauses_ms.push([stopping, absent, starting].map(|pause| pause / MS));

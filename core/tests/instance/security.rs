@@ -68,7 +68,7 @@ impl Guarded {
         self.last_conn.0 += 1;
         let conn = self.last_conn;
         let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: remote.into() };
-        self.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+        self.world.push(0, 0, accepted);
         let login = Login { user, database: "basalt", password: Some(password), nonce: "n" };
         let mut exchange = Exchange { conn, client: Client::new(login), out: BytesMut::new() };
         exchange.client.startup(&mut exchange.out);
@@ -104,7 +104,7 @@ impl Guarded {
         for (number, (peer, credentials)) in (0..).zip(requests.iter().cloned()) {
             let message = encode(&access_request(credentials.into_bytes(), peer, false)).into();
             let event = Event::Plugin { exchange: PluginExchange::Inbound(number), message };
-            self.world.push(0, 0, NodeInput::Event(Box::new(event)));
+            self.world.push(0, 0, event);
         }
         self.world.run(Duration::from_secs(3));
         let responses = std::mem::take(&mut self.world.nodes[0].http_responses);
@@ -322,7 +322,7 @@ fn statements_are_audited_with_their_final_outcome() {
          = Success ann/admin: drop role r
          begin; alter role ann set work_mem = 100",
     );
-    guarded.world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: ann })));
+    guarded.world.disconnect(0, ann);
     guarded.world.run(Duration::from_secs(1));
     assert_eq!(guarded.take_log(), ["RolledBack ann/ann: alter role ann set work_mem = 100"]);
 }

@@ -25,7 +25,7 @@ fn cluster() -> (World, usize, usize) {
 }
 
 fn stop(world: &mut World, at: usize) {
-    world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.push(at, 0, Event::Shutdown);
 }
 
 /// Runs until node `at` has stopped, and returns the elapsed time.
@@ -137,8 +137,7 @@ fn new_connections_are_rejected_during_shutdown() {
     // An `SSLRequest` is answered first, because clients do not display an error sent in place of
     // that answer.
     let tls_conn = ConnId(5);
-    let accepted = Event::Accepted { conn: tls_conn, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(other, 0, NodeInput::Event(Box::new(accepted)));
+    world.accept(other, tls_conn, ConnKind::Postgres);
     world.send(other, tls_conn, vec![0, 0, 0, 8, 4, 210, 22, 47]);
     world.run(Duration::from_millis(10));
     assert_eq!(world.response(other, tls_conn).unwrap().0, "N");
@@ -172,7 +171,7 @@ fn a_forwarded_statement_survives_a_broken_link() {
     assert!(world.state(leader, |s| !s.rpc.inflight.is_idle()), "should be running on the leader");
     let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
-        world.push(leader, 0, NodeInput::Event(Box::new(event)));
+        world.push(leader, 0, event);
     }
     world.run(Duration::from_secs(5));
     let (output, _) = world.response(other, CLIENT).unwrap();
@@ -186,7 +185,7 @@ fn every_instance_serves_the_ring_leaders_cluster_status() {
     let leader = world.leaders(GroupId::RING)[0];
     let page = |world: &mut World, at: usize| {
         let subject = basalt_runtime::Inspect::Cluster;
-        world.push(at, 0, NodeInput::Event(Box::new(Event::Inspect { request: 1, subject })));
+        world.push(at, 0, Event::Inspect { request: 1, subject });
         world.run(Duration::from_secs(1));
         std::mem::take(&mut world.nodes[at].inspect_response)
     };
@@ -219,9 +218,7 @@ fn superuser_can_connect_without_a_quorum() {
     assert!(world.received(0, CLIENT, "WARNING"), "{:?}", world.response(0, CLIENT));
     assert!(world.returns(0, CLIENT, "select count(*) from _pico_instance", "SELECT 1"));
     let ordinary_conn = ConnId(4);
-    let event =
-        Event::Accepted { conn: ordinary_conn, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, NodeInput::Event(Box::new(event)));
+    world.accept(0, ordinary_conn, ConnKind::Postgres);
     world.run(Duration::from_secs(4));
     assert_eq!(world.response(0, ordinary_conn), None, "the error should wait for the login");
     world.run(Duration::from_secs(2));

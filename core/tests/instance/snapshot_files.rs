@@ -56,7 +56,7 @@ fn request_chunk(world: &mut World, group: GroupId, chunk: u32) {
     let index = world.state(0, |s| s.replicas.group(group).unwrap().node().snapshot().index);
     let body = Body::SnapshotPull(SnapshotPull { group, index, chunk, count: 1 });
     let event = Event::Peer { from: PeerAddr::new("x:1"), msg: Msg::new(cluster, body) };
-    world.push(0, MS, NodeInput::Event(Box::new(event)));
+    world.push(0, MS, event);
 }
 
 fn pull(world: &mut World, group: GroupId, chunk: u32) {
@@ -351,7 +351,7 @@ fn offer_of_a_newer_snapshot_does_not_interrupt_the_loading_of_one() {
         let cluster = world.state(leader, |state| state.env.cluster_tag());
         let msg = Msg::new(cluster, Body::Raft(vec![(GroupId(1), offer)]));
         let from = PeerAddr::new(world.nodes[leader].config.address.as_str());
-        world.push(follower, 0, NodeInput::Event(Box::new(Event::Peer { from, msg })));
+        world.push(follower, 0, Event::Peer { from, msg });
     };
     deliver(&mut world, older);
     let deadline = world.now + 3_000 * MS;
@@ -981,11 +981,7 @@ fn final_chunk_from_another_member_does_not_end_a_transfer() {
     while is_fetching(&world, follower) {
         let end = SnapshotChunk { group, index, chunk: 20, last: true, data: Bytes::new() };
         let msg = Msg::new(cluster, Body::SnapshotChunk(end));
-        world.push(
-            follower,
-            0,
-            NodeInput::Event(Box::new(Event::Peer { from: from.clone(), msg })),
-        );
+        world.push(follower, 0, Event::Peer { from: from.clone(), msg });
         world.run(Duration::from_micros(500));
     }
     world.run(Duration::from_secs(1));

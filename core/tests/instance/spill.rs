@@ -142,7 +142,7 @@ fn abandoned_statement_leaves_no_temporary_file() {
     world.query(0, LONG, sort);
     world.run(Duration::from_millis(300));
     assert!(temporary_files(&mut world) > 0, "{:?}", world.response(0, LONG));
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: LONG })));
+    world.disconnect(0, LONG);
     world.run(Duration::from_millis(100));
     assert_eq!((temporary_files(&mut world), world.usage(0).statement_bytes), (0, 0));
 }

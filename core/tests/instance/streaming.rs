@@ -151,7 +151,7 @@ fn waiting_query_ends_with_its_client_or_a_cancel_request() {
         world.expect(0, OTHER, &[(cancel, "SELECT 1")]);
         resume(&mut world, "C57014");
         stall(&mut world);
-        world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: READER })));
+        world.disconnect(0, READER);
         assert_nothing_held(&mut world);
     }
 }

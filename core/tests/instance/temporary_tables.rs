@@ -33,7 +33,7 @@ fn temporary_tables_are_per_session_and_dropped_on_disconnect() {
     }
     assert!(world.returns(1, BOB, "select * from t", "does not exist"));
     assert!(world.returns(1, BOB, SCHEMAS, "3 left"));
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: ANN })));
+    world.disconnect(0, ANN);
     world.run(Duration::from_secs(2));
     assert!(world.returns(1, BOB, SCHEMAS, "2 left"), "{:?}", world.response(1, BOB));
     assert!(world.returns(0, BOB, "select count(*) || ' rows' as n from t", "0 rows"));
@@ -50,7 +50,7 @@ fn orphaned_schema_that_cannot_be_dropped_does_not_block_other_sessions() {
     ] {
         assert!(world.returns(0, ANN, sql, tag), "{:?}", world.response(0, ANN));
     }
-    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: ANN })));
+    world.disconnect(0, ANN);
     world.run(Duration::from_secs(2));
     assert!(world.returns(0, BOB, "create temp table other (n int)", "CREATE TABLE"));
 }

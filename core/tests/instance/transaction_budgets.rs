@@ -92,40 +92,24 @@ pub(super) struct Cost {
     pub entries: f64,
 }
 
-impl World {
-    /// Sends the protocol messages in `request` and runs until `ReadyForQuery`. Returns the time
-    /// that this took, in nanoseconds.
-    pub(super) fn exchange(&mut self, at: usize, conn: ConnId, request: Vec<u8>) -> u64 {
-        let began = self.now;
-        self.send(at, conn, request);
-        loop {
-            self.run(Duration::from_micros(100));
-            if self.is_ready(at, conn) {
-                return self.nodes[at].output[&conn].1 - began;
-            }
-            assert!(self.now < began + 20_000 * MS, "no reply: {:?}", self.response(at, conn));
-        }
+/// Returns the total cost of `requests`, each of which is sent to node `at` when the previous
+/// one has been answered. None may fail.
+pub(super) fn cost_of(world: &mut World, at: usize, requests: Vec<Vec<u8>>) -> Cost {
+    for node in &mut world.nodes {
+        // Only messages take time then, so the latency counts the sequential ones.
+        node.write_time = 0;
     }
-
-    /// Returns the total cost of `requests`, each of which is sent to node `at` when the previous
-    /// one has been answered. None may fail.
-    pub(super) fn cost_of(&mut self, at: usize, requests: Vec<Vec<u8>>) -> Cost {
-        for node in &mut self.nodes {
-            // Only messages take time then, so the latency counts the sequential ones.
-            node.write_time = 0;
-        }
-        self.rpc_messages = 0;
-        let (entries_before, mut latency) = (last_indexes(self), 0);
-        for request in requests {
-            latency += self.exchange(at, A, request);
-            assert!(!self.received(at, A, "SERROR"), "{:?}", self.response(at, A));
-        }
-        self.run(Duration::from_millis(20));
-        Cost {
-            messages: f64::from(self.rpc_messages),
-            round_trips: latency as f64 / (2 * MS) as f64,
-            entries: (last_indexes(self) - entries_before) as f64,
-        }
+    world.rpc_messages = 0;
+    let (entries_before, mut latency) = (last_indexes(world), 0);
+    for request in requests {
+        latency += world.exchange(at, A, request);
+        assert!(!world.received(at, A, "SERROR"), "{:?}", world.response(at, A));
+    }
+    world.run(Duration::from_millis(20));
+    Cost {
+        messages: world.rpc_messages as f64,
+        round_trips: latency as f64 / (2 * MS) as f64,
+        entries: (last_indexes(world) - entries_before) as f64,
     }
 }
 
@@ -148,8 +132,8 @@ fn measure(world: &mut World, coordinators: &[usize], name: &str, workload: Work
             numbers.flat_map(|n| workload(first + n)).map(|sql| simple_query(&sql)).collect()
         };
         // The first transactions learn the other leaders' positions.
-        world.cost_of(at, requests(0..10));
-        let cost = world.cost_of(at, requests(10..10 + TRANSACTIONS));
+        cost_of(world, at, requests(0..10));
+        let cost = cost_of(world, at, requests(10..10 + TRANSACTIONS));
         totals =
             [totals[0] + cost.messages, totals[1] + cost.round_trips, totals[2] + cost.entries];
     }
@@ -257,7 +241,7 @@ fn explain_predicts_the_round_trips_of_a_small_write() {
         "delete from client where id in (1, 2, 3, 4, 5, 6, 7, 8)",
     ] {
         world.expect(0, A, &[(&format!("explain {sql}"), "at least 2 (read, prepare)")]);
-        let cost = world.cost_of(0, vec![simple_query(sql)]);
+        let cost = cost_of(&mut world, 0, vec![simple_query(sql)]);
         assert!((1.9..2.5).contains(&cost.round_trips), "{sql}: {cost:?}");
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn command(world: &mut World, at: usize, body: Body) -> Body {
 pub(super) fn send_command(world: &mut World, at: usize, body: Body) {
     let msg = Msg::new(world.state(at, |state| state.env.cluster_tag()), body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
-    world.push(at, 0, NodeInput::Event(Box::new(event)));
+    world.push(at, 0, event);
 }
 
 pub(super) fn command_reply(world: &mut World) -> Body {
@@ -372,7 +372,7 @@ fn sender_coordinates_a_statement_with_other_definitions_until_the_upgrade_is_fi
                         (*from, receiver) = (PeerAddr::new("i1:3301"), 1);
                     }
                 }
-                world.push(receiver, 0, NodeInput::Event(Box::new(event)));
+                world.push(receiver, 0, event);
             }
         }
         assert!(world.received(1, CONN, "4242"), "{:?}", world.response(1, CONN));

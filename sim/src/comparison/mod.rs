@@ -1,7 +1,7 @@
 //! The comparison of generated programs on two servers, without faults.
 //!
 //! Most wrong answers need no fault and no second client, only the right combination of a
-//! statement, a table and a placement. A run on the light host is far cheaper than a whole
+//! statement, a table and a placement. A run on the scripted host is far cheaper than a whole
 //! simulation, so it can try many more combinations.
 //!
 //! ```text

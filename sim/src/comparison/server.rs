@@ -1,4 +1,4 @@
-//! The servers on which a program can run: a cluster on the light host, or a real server.
+//! The servers on which a program can run: a cluster on the scripted host, or a real server.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -137,7 +137,7 @@ impl Display for Deployment {
     }
 }
 
-/// A cluster on the light host.
+/// A cluster on the scripted host.
 pub struct Simulated {
     cluster: Cluster,
     deployment: Deployment,
@@ -169,7 +169,7 @@ impl Simulated {
         );
         while cluster.query(&is_balanced)?.single_value() != Some("t") {
             cluster.run_for(SECOND_NS / 4)?;
-            if cluster.now_ns > 120 * SECOND_NS {
+            if cluster.world.now > 120 * SECOND_NS {
                 return Err("the buckets are not balanced".to_owned());
             }
         }
@@ -194,14 +194,14 @@ impl Server for Simulated {
     }
 
     fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String> {
-        let (marks_before, messages) = (probe::marks_reached(), self.cluster.rpc_messages);
+        let (marks_before, messages) = (probe::marks_reached(), self.cluster.world.rpc_messages);
         self.cluster.send_bytes(wire::encode(request, self.deployment.uses_extended_protocol));
         let reply = wire::decode(self.cluster.wait_for(Cluster::take_reply)?);
         let marks = probe::marks_reached();
         let reached = MARKS.iter().filter(|(mark, _)| marks.get(mark) != marks_before.get(mark));
         let mut paths: Vec<&'static str> = reached.map(|(_, path)| *path).collect();
         if !paths.contains(&"distributed") {
-            paths.push(if self.cluster.rpc_messages == messages { LOCAL } else { FORWARDED });
+            paths.push(if self.cluster.world.rpc_messages == messages { LOCAL } else { FORWARDED });
         }
         paths.extend((reply.status != b'I').then_some(IN_BLOCK));
         Ok((reply, paths))

@@ -180,10 +180,10 @@ impl Operator {
              THEN 'passed' END FROM pg_replication_slots WHERE slot_name = 'standby'",
             position.value().unwrap_or_default()
         );
-        let deadline_ns = self.copy.cluster.now_ns + CATCH_UP_NS_MAX;
+        let deadline_ns = self.copy.cluster.world.now + CATCH_UP_NS_MAX;
         for interval_ns in (0..9).map(|doublings| (SECOND_NS / 8) << doublings) {
             let until_ns = self.session.now_ns() + interval_ns;
-            while self.session.now_ns() < until_ns && self.copy.cluster.now_ns < deadline_ns {
+            while self.session.now_ns() < until_ns && self.copy.cluster.world.now < deadline_ns {
                 self.relay().await?;
             }
             match self.ask_source(&progress).await?.value() {

@@ -166,7 +166,7 @@ impl Relay {
         let (mut has_work, mut has_input) = (!requests.is_empty(), false);
         for (node, number, request) in requests {
             if let Some(result) = self.perform(node, number, request, now_ns) {
-                copy.complete_network_request(node, number, &result);
+                copy.world.complete_network_request(node.into(), number, &result);
             }
         }
         for connection in &mut self.connections {
@@ -176,7 +176,11 @@ impl Relay {
                 has_work = true;
             }
             if connection.is_ready() {
-                copy.complete_network_request(connection.node, number, &connection.result(number));
+                copy.world.complete_network_request(
+                    connection.node.into(),
+                    number,
+                    &connection.result(number),
+                );
                 (connection.waiting, has_input) = (None, true);
             }
         }

@@ -180,12 +180,8 @@ fn killed_restore_of_a_database_stays_closed_and_resumes() {
             was_closed = true;
             assert_eq!(target.sql("create database early template shop"), "55000");
             assert_eq!(target.sql("select count(*) from own"), "20");
-            let (conn, kind) = (ConnId(1_000 + requests as u64), ConnKind::Admin);
-            let accepted = Event::Accepted { conn, kind, remote: "x".into() };
-            target.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
-            let mut startup = BytesMut::new();
-            client::startup_packet(&mut startup, 0, &[("user", "admin"), ("database", "shop")]);
-            target.world.send(0, conn, startup.to_vec());
+            let conn = ConnId(1_000 + requests as u64);
+            target.world.begin_login_with(0, conn, &[("database", "shop")]);
             target.world.run(Duration::from_millis(100));
             assert!(target.world.received(0, conn, "is being restored"));
         }

@@ -5,9 +5,8 @@ use std::rc::Rc;
 
 use basalt_backup::tasks::{Outcome, Task};
 use basalt_backup::worker::{self, Worker, is_declined};
-use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
+use basalt_plugin_abi::network::NetworkRequest;
 use basalt_plugin_abi::protocol as abi;
-use basalt_runtime::PluginExchange;
 
 use super::*;
 
@@ -49,10 +48,7 @@ impl Hosts {
                     world.start(at);
                     break;
                 }
-                let result: NetworkResult = Ok(abi::Reply::Bytes(output.into()));
-                let exchange = PluginExchange::Outbound(number);
-                let event = Event::Plugin { exchange, message: abi::encode(&result).into() };
-                world.push(at, 0, NodeInput::Event(Box::new(event)));
+                world.complete_network_request(at, number, &Ok(abi::Reply::Bytes(output.into())));
             }
         }
     }
