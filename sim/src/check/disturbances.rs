@@ -65,6 +65,8 @@ pub enum Gauge {
     RingLease,
     /// 1 if the instance's replica of the ring lists the given host as online, and otherwise 0.
     Online(u16),
+    /// 0 while the network is redialing the instance's link to the given host, and otherwise 1.
+    Link(u16),
     /// The time at which a link to the instance last failed, or it learned of a peer's restart.
     LinkFailure,
     /// A counter of the times that its replica has frozen, thawed, lost or gained a bucket.

@@ -10,7 +10,7 @@
 //! | such a fault, and a restart, lease change, failed link or unanswered call | an abort |
 //! | the same, during a request that commits a write | an immediate 08007 |
 //! | such a fault, and a replica set that the coordinator lists as down | the abort of a reader, whose snapshot has omitted it |
-//! | such a fault, and a replica set that is leaderless or down | an immediate 57P03 naming it |
+//! | such a fault, and a replica set that is leaderless, down or disconnected | an immediate 57P03 naming it |
 //! | a snapshot that a participant revoked, for lack of memory or by `buggify!` | an abort |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
 //! | a failure of the object store of backups | the 58030 that reports it |
@@ -335,10 +335,14 @@ impl ErrorCauses {
         let (node, during) = (request.node, request_period(request));
         let members: Vec<u16> = self.disturbances.members_of(group).collect();
         let leads = |host: &u16| self.disturbances.least(Gauge::Lease, &[*host], during) > Some(0);
+        // A link stays down after its partition has healed, until the next attempt to dial.
+        let is_unreachable = |host: &u16| {
+            self.is_unavailable(*host, &[*host, node], during)
+                || self.disturbances.least(Gauge::Link(*host), &[node], during) == Some(0)
+        };
         !members.iter().any(leads)
             || self.is_listed_as_down(group, node, during)
-            || !members.contains(&node)
-                && members.iter().all(|host| self.is_unavailable(*host, &[*host, node], during))
+            || !members.contains(&node) && members.iter().all(is_unreachable)
     }
 
     /// Returns whether another transaction may have been writing or locking the row that `error`

@@ -322,11 +322,15 @@ impl World<'_> {
             }
             // Link state changes are not reported for an instance's link to itself.
             LinkOutcome::Up | LinkOutcome::Down if from == to => {}
-            LinkOutcome::Up => self.deliver(from, Event::LinkUp { peer: address(to) }),
+            LinkOutcome::Up => {
+                self.disturbances.set(self.now_ns, from, Gauge::Link(to), 1);
+                self.deliver(from, Event::LinkUp { peer: address(to) });
+            }
             LinkOutcome::Down => {
                 let peer = address(to);
                 self.observe_touched(self.now_ns, to);
                 self.disturbances.set(self.now_ns, to, Gauge::LinkFailure, self.now_ns);
+                self.disturbances.set(self.now_ns, from, Gauge::Link(to), 0);
                 self.deliver(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {

@@ -220,6 +220,22 @@ fn fault_explains_only_the_errors_of_its_participants() {
 }
 
 #[test]
+fn replica_set_is_unreachable_while_the_links_to_all_its_members_are_down() {
+    let mut causes = ErrorCauses::default();
+    let log = &mut causes.disturbances;
+    log.instance_is_disturbed(0, Some(0));
+    log.set(0, 1, Gauge::Lease, 1);
+    for host in [1, 2] {
+        log.record_member(host, GroupId(1));
+        log.set(u64::from(host) * SECOND_NS - 1, 0, Gauge::Link(host), 0);
+    }
+    log.set(4 * SECOND_NS - 1, 0, Gauge::Link(2), 1);
+    let is_explained =
+        |at: &u64| accepts(&causes, &[(*at, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}1")))]);
+    assert_eq!(Vec::from_iter((1..6).filter(is_explained)), [2, 3]);
+}
+
+#[test]
 fn no_fault_explains_the_claim_of_a_conflict() {
     let (causes, append) = (after_fault_at(10), |key| block(Step::Append(key)));
     let is_explained =
