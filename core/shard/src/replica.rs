@@ -138,6 +138,8 @@ pub struct ShardReplica {
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
     has_garbage: bool,
+    /// The total bytes that the garbage collection passes have freed.
+    pub collected_bytes: u64,
     /// Whether a key directory is being built.
     is_listing_keys: bool,
     uncommitted: UncommittedEntries,
@@ -349,6 +351,7 @@ impl ShardReplica {
             unlisted_changes: BTreeMap::new(),
             index_rows,
             has_garbage: false,
+            collected_bytes: 0,
             is_listing_keys: false,
             uncommitted: UncommittedEntries::default(),
             backlog: VecDeque::new(),
@@ -899,7 +902,9 @@ impl ShardReplica {
         let one = self.store.superseded() > 1
             && basalt_runtime::buggify!("shard: collect one garbage row per turn");
         let budget = if one { 1 } else { budget };
+        let bytes = self.store.bytes();
         self.has_garbage = self.store.gc(self.applied_at, budget);
+        self.collected_bytes += bytes.saturating_sub(self.store.bytes());
         let one =
             self.is_building_indexes() && basalt_runtime::buggify!("shard: index one row per turn");
         self.build_indexes(if one { 1 } else { self.index_rows });

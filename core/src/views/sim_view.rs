@@ -166,6 +166,8 @@ pub struct MemoryView {
     pub session_bytes: u64,
     pub session_limit: u64,
     pub row_bytes: u64,
+    /// The total bytes of old row versions that the replica has freed.
+    pub collected_bytes: u64,
     /// The limit of the whole instance.
     pub limit: u64,
     /// Whether the replica has loaded its rows and applied no entry after its snapshot.
@@ -182,6 +184,7 @@ impl Instance {
             session_bytes: state.memory.budgets.instance.used() as u64,
             session_limit: state.env.config.limits.working_memory as u64,
             row_bytes: state.replicas.row_bytes(),
+            collected_bytes: state.replicas.shard.as_ref().map_or(0, |shard| shard.collected_bytes),
             limit: state.env.config.limits.memory,
             has_only_snapshot: (state.replicas.shard.as_ref()).is_some_and(|shard| {
                 !shard.is_loading()

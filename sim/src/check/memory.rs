@@ -43,8 +43,9 @@ pub fn check(
 /// has loaded no snapshot beyond it. The entry or the slice of an index that crosses the limit is
 /// allowed, because a replica cannot know its size in advance.
 pub fn check_rows(host: u16, before: MemoryView, after: MemoryView) -> Result<(), String> {
-    // The end of a flush makes room, which the log can use in the same turn.
-    let was_full = before.row_bytes > after.limit && !before.is_flushing;
+    // Garbage collection and the end of a flush make room, which the log can use in the same turn.
+    let collected = after.collected_bytes.saturating_sub(before.collected_bytes);
+    let was_full = before.row_bytes > after.limit + collected && !before.is_flushing;
     let has_grown = was_full && after.row_bytes > before.row_bytes;
     let has_loaded = after.has_only_snapshot && !before.has_only_snapshot;
     let is_beyond = after.row_bytes > after.limit + after.limit / BOOKKEEPING_DIVISOR + TABLE_BYTES;

@@ -20,3 +20,12 @@ fn exceeded_budgets_and_unaccounted_allocations_are_found() {
     drop(block);
     assert_eq!(check(0, holding(0), heap::growth(), || 0), Ok(()));
 }
+
+#[test]
+fn rows_of_a_full_replica_may_grow_only_if_garbage_collection_has_made_room() {
+    let before = MemoryView { row_bytes: 110_000, limit: 100_000, ..MemoryView::default() };
+    let may_grow = |collected_bytes| {
+        check_rows(0, before, MemoryView { row_bytes: 120_000, collected_bytes, ..before }).is_ok()
+    };
+    assert_eq!([0, 9_999, 10_000].map(may_grow), [false, false, true]);
+}
