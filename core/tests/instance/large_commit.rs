@@ -562,3 +562,25 @@ fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
         [0, 1, 2].map(|at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().state_hash()));
     assert_eq!(hashes, [hashes[0]; 3]);
 }
+
+/// The small transaction prepares on the second replica set and waits for the table on the first.
+/// The large one has locked the table on the first, and waits for the small one on the second.
+#[test]
+fn deadlock_between_a_large_and_a_small_commit_aborts_only_the_small_one() {
+    const SMALL: ConnId = ConnId(11);
+    const LARGE: ConnId = ConnId(12);
+    let mut world = world::replica_sets(2);
+    for (conn, keys) in [(SMALL, "1001, 1020"), (LARGE, "2001, 12000")] {
+        world.connect(0, conn);
+        let insert = format!("begin; insert into account (id) select generate_series({keys})");
+        world.expect(0, conn, &[(&insert, "INSERT 0")]);
+    }
+    world.turn_time = MS;
+    world.query(0, LARGE, "commit");
+    world.run(Duration::from_millis(2));
+    world.query(0, SMALL, "commit");
+    world.run(Duration::from_secs(5));
+    world.assert_received(0, SMALL, "40P01");
+    world.assert_received(0, LARGE, "COMMIT");
+    world.expect(0, SMALL, &[("select 'rows:' || count(*) from account", "rows:11000")]);
+}

@@ -17,6 +17,11 @@ const LOST: &str = INVENTED[2].0;
 const WRITE: Op = Op::Write { key: 1, value: 2 };
 
 fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
+    ErrorCauses { requests: records(operations), ..causes.clone() }.check().is_ok()
+}
+
+/// Returns one request of a millisecond for each operation, which is given with its second.
+fn records(operations: &[(u64, Op, Outcome)]) -> Vec<RequestRecord> {
     let mut last_answered_ns = 0;
     let record = |(client, (second, op, outcome)): (u16, &(u64, Op, Outcome))| {
         let from_ns = second * SECOND_NS;
@@ -41,9 +46,7 @@ fn accepts(causes: &ErrorCauses, operations: &[(u64, Op, Outcome)]) -> bool {
             ends_transaction: true,
         }
     };
-    ErrorCauses { requests: (0..).zip(operations).map(record).collect(), ..causes.clone() }
-        .check()
-        .is_ok()
+    (0..).zip(operations).map(record).collect()
 }
 
 fn failed(second: u64, op: Op, code: &str) -> (u64, Op, Outcome) {
@@ -233,6 +236,20 @@ fn replica_set_is_unreachable_while_the_links_to_all_its_members_are_down() {
     let is_explained =
         |at: &u64| accepts(&causes, &[(*at, WRITE, Outcome::Fail(format!("57P03 {NO_LEADER}1")))]);
     assert_eq!(Vec::from_iter((1..6).filter(is_explained)), [2, 3]);
+}
+
+#[test]
+fn timeout_for_a_table_lock_needs_a_long_wait_and_a_writer_of_that_table() {
+    let causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
+    let insert = |batch| Op::BatchInsert { batch, rows: 2 };
+    let is_explained = |other, waited_ns| {
+        let timeout = failed(5, insert(1), &format!("40P01 {TABLE_LOCKED}"));
+        let mut requests = records(&[done(5, other), timeout]);
+        requests[1].until_ns = requests[1].sent_ns + waited_ns;
+        ErrorCauses { requests, ..causes.clone() }.check().is_ok()
+    };
+    assert!(is_explained(insert(2), SECOND_NS));
+    assert!(!is_explained(insert(2), SECOND_NS - 1) && !is_explained(WRITE, SECOND_NS));
 }
 
 #[test]
