@@ -234,6 +234,16 @@ impl World<'_> {
         if alert.contains("has no leader") && self.is_promotion_unreported() {
             return true;
         }
+        // A tight limit does not lower the size at which a transaction spills, as `--memory` does.
+        // The intents of one commit can then exceed their estimate by more than the reserve.
+        let has_oversized_commits =
+            self.plan.has(Feature::TightLimit) && self.plan.has(Feature::LargeStatements);
+        if alert.contains(FULL_REPLICA)
+            && has_oversized_commits
+            && self.plan.limits.contains_key(&Limit::MemoryBytes)
+        {
+            return true;
+        }
         let elapsed_ms = (self.now_ns - self.chaos_start_ns) / 1_000_000;
         // After a restart, a replica with ballast counts as full until it knows the others' limits.
         let follows_restart = self.plan.has(Feature::Ballast) && alert.contains(FULL_REPLICA);
