@@ -5,7 +5,9 @@
 //! commit index. The ring replica can also fall behind permanently later, for example if the disk
 //! has no space for a snapshot, while the data replica keeps advancing. Statements are planned with
 //! the catalog of the replica set's leader, so a leader whose catalog stays stale transfers
-//! leadership.
+//! leadership. So does a leader that a partition has cut off from the ring's leader, once one of its
+//! followers is ahead of it in the ring log. It can neither receive schema changes nor report that
+//! it leads, so other instances would keep calling its predecessor.
 //!
 //! An instance also reports ready only after it has caught up with its replica set. A rolling
 //! restart waits for readiness, and could otherwise stop the last replica that has the data.
@@ -200,20 +202,26 @@ pub async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex, deadl
 }
 
 /// Checks, as part of housekeeping, whether this leader's catalog lags behind its replica set's
-/// schema, and if so starts a task that may transfer leadership.
+/// schema or receives no changes, and if so starts a task that may transfer leadership.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    if state.membership.check_catalog_lag(&state.env, &state.replicas) {
+    let ring_leader = state.replicas.leader_of(GroupId::RING);
+    let is_cut_off = ring_leader.is_none_or(|id| state.rpc.reachability.is_cut_off_from(id));
+    if state.membership.check_catalog_lag(&state.env, &state.replicas, is_cut_off) {
         let task = transfer_if_catalog_stale(instance.clone());
         state.env.spawner.spawn(task);
     }
 }
 
-/// Transfers leadership of the replica set if the local ring replica cannot catch up. Does nothing
-/// while the ring has no leader, because no replica is then known to have a newer catalog.
+/// Transfers leadership of the replica set if the local ring replica cannot catch up with the
+/// ring's leader or, if that is unreachable, with another replica of the replica set.
 async fn transfer_if_catalog_stale(instance: InstanceHandle) {
     let deadline = catch_up_deadline(&instance.borrow().env);
-    if let Some(index) = fetch_ring_index(&instance, deadline).await {
+    let index = match fetch_ring_index(&instance, deadline).await {
+        Some(index) => Some(index),
+        None => ring_index_of_candidate(&instance).await,
+    };
+    if let Some(index) = index {
         let deadline = catch_up_deadline(&instance.borrow().env);
         if !wait_ring_applied(&instance, index, deadline).await {
             basalt_runtime::sometimes!("catch-up: catalog lags the replica set's schema");
@@ -223,6 +231,16 @@ async fn transfer_if_catalog_stale(instance: InstanceHandle) {
     instance.borrow_mut().membership.end_catalog_check();
 }
 
+/// Returns the first index of the ring log that this instance lacks, if a replica that could take
+/// over leadership has applied it.
+async fn ring_index_of_candidate(instance: &InstanceHandle) -> Option<LogIndex> {
+    let (_, candidates) = transfer_candidates(&instance.borrow().replicas)?;
+    let next = LogIndex(instance.borrow().replicas.ring.as_ref()?.applied.0 + 1);
+    let deadline = candidate_deadline(&instance.borrow().env);
+    let lagging = broadcast::lagging_instances(instance, next, &candidates, deadline).await;
+    (lagging.len() < candidates.len()).then_some(next)
+}
+
 /// Transfers leadership of the replica set to a replica that has applied the ring log up to
 /// `index`, because an equally stale replica would only transfer it back. If `index` is `None`, any
 /// candidate qualifies.
@@ -230,11 +248,7 @@ pub async fn transfer_to_current_replica(instance: &InstanceHandle, index: Optio
     let Some((term, candidates)) = transfer_candidates(&instance.borrow().replicas) else { return };
     let lagging = match index {
         Some(index) => {
-            let deadline = {
-                let state = instance.borrow();
-                state.env.now.mono
-                    + state.env.config.times.group.election_timeout() * CANDIDATE_TIMEOUTS
-            };
+            let deadline = candidate_deadline(&instance.borrow().env);
             broadcast::lagging_instances(instance, index, &candidates, deadline).await
         }
         None => BTreeSet::new(),
@@ -244,6 +258,10 @@ pub async fn transfer_to_current_replica(instance: &InstanceHandle, index: Optio
     if !index.is_some_and(is_applied) {
         transfer_shard_leadership(&mut state.replicas, term, &(&candidates - &lagging));
     }
+}
+
+fn candidate_deadline(env: &Env) -> Mono {
+    env.now.mono + env.config.times.group.election_timeout() * CANDIDATE_TIMEOUTS
 }
 
 fn catch_up_deadline(env: &Env) -> Mono {

@@ -96,11 +96,35 @@ fn leadership_is_not_transferred_to_another_stale_replica() {
 }
 
 #[test]
-fn leadership_is_kept_while_ring_has_no_leader() {
-    let (mut world, set_leader, _) = cluster_with_stale_catalogs(3, 1);
-    world.nodes.iter_mut().for_each(|node| node.drops_raft = |group, _| group == GroupId::RING);
-    world.run(Duration::from_secs(20));
-    assert_eq!(world.leaders(GroupId(1)), [set_leader]);
+fn leadership_moves_only_to_a_newer_catalog_while_ring_has_no_leader() {
+    for stale in [0, 1] {
+        let (mut world, set_leader, _) = cluster_with_stale_catalogs(3, stale);
+        let term =
+            |world: &World| world.state(0, |s| s.replicas.group(GroupId(1)).unwrap().term().0);
+        let before = term(&world);
+        world.nodes.iter_mut().for_each(|node| node.drops_raft = |group, _| group == GroupId::RING);
+        world.run(Duration::from_secs(30));
+        assert_eq!(world.leaders(GroupId(1)) == [set_leader], stale == 0);
+        assert_eq!(term(&world), before + stale as u64, "leadership must not circulate");
+    }
+}
+
+/// A message is relayed at most once, but the only path between the two leaders has two relays.
+#[test]
+fn leader_that_is_cut_off_from_the_ring_leader_transfers_leadership() {
+    let mut world = world::cluster_of(2, 3, |_| {});
+    world.expect(0, ConnId(1), &[("create table t (id int primary key)", "CREATE TABLE")]);
+    world.transfer_leadership(GroupId::RING, 0);
+    world.transfer_leadership(GroupId(2), 5);
+    for (near, far) in [(5, 0), (5, 1), (5, 2), (0, 3), (0, 4)] {
+        world.nodes[near].unreachable.push(far);
+        world.nodes[far].unreachable.push(near);
+    }
+    world.run(Duration::from_secs(30));
+    assert_eq!(world.leaders(GroupId::RING), [0]);
+    assert_ne!(world.leaders(GroupId(2)), [5]);
+    let insert = "insert into t select generate_series(1, 100)";
+    world.expect(0, ConnId(1), &[(insert, "INSERT 0 100"), ("alter table t add v int", "ALTER")]);
 }
 
 #[test]

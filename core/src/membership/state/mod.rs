@@ -70,14 +70,16 @@ impl MembershipState {
     }
 
     /// Updates the catalog lag state. Returns `true` when the replica set's schema has been ahead
-    /// of the local catalog for so long that the ring leader should be consulted.
-    pub fn check_catalog_lag(&mut self, env: &Env, replicas: &Replicas) -> bool {
+    /// of the local catalog, or this instance `is_cut_off` from the ring's leader, for so long that
+    /// the ring leader should be consulted.
+    pub fn check_catalog_lag(&mut self, env: &Env, replicas: &Replicas, is_cut_off: bool) -> bool {
         let is_ahead = match (&replicas.ring, &replicas.shard) {
             (Some(ring), Some(shard)) if replicas.caught_up && shard.group.is_leader() => {
                 // A fence is lifted only once the local ring replica has the draft's outcome.
                 shard.schema.max(self.requested_schema) > ring.state.catalog.schema_version
                     || shard.drafts().values().any(ShardDraft::is_committing)
                     || replicas.is_catalog_behind()
+                    || is_cut_off && shard.group.transfer_candidates().next().is_some()
             }
             _ => false,
         };
