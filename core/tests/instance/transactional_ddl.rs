@@ -680,3 +680,29 @@ fn relation_created_from_a_query_keeps_a_domain_unless_it_rejects_padding() {
          a: create materialized view p as select * from w => SELECT 1",
     );
 }
+
+/// The reads become invalid while the rewrite commits, but the long statement reports that only
+/// after the old table is gone.
+#[test]
+fn conflict_with_a_rewrite_names_its_cause() {
+    const READER: ConnId = ConnId(1);
+    const OWNER: ConnId = ConnId(2);
+    let mut conflicts = 0;
+    for delay_ms in 0..20 {
+        let mut world = world::cluster_of(1, 1, |_| {});
+        world.connect(0, OWNER);
+        let create = "create table t (id int primary key); create table u (id int primary key)";
+        world.expect(0, OWNER, &[(create, "CREATE TABLE")]);
+        let begin = "begin; insert into u values (0); select from t where id = 1";
+        world.expect(0, READER, &[(begin, "SELECT 0")]);
+        (world.turn_time, world.nodes[0].write_time) = (MS, 2 * MS);
+        world.query(0, OWNER, "alter table t set (distributed_globally = true)");
+        world.run(Duration::from_millis(delay_ms));
+        world.query(0, READER, "insert into u select max(g) from generate_series(1, 50000) g");
+        world.run(Duration::from_secs(1));
+        let (response, _) = world.response(0, READER).unwrap();
+        assert!(!response.contains("changed by another"), "after {delay_ms} ms: {response}");
+        conflicts += u32::from(response.contains("40001"));
+    }
+    assert!(conflicts > 0);
+}

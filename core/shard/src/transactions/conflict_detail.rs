@@ -155,6 +155,8 @@ impl OpenTransaction {
             None if shard.tables_being_replaced().any(|table| has_read(&table)) => {
                 conflict("a table that it read is being rewritten")
             }
+            // The reads may have been found invalid during a rewrite that has ended since.
+            None if let Err(error) = self.check_table_versions(store) => error,
             None if read_sets
                 .iter()
                 .flat_map(|reads| reads.tables())
