@@ -399,9 +399,11 @@ impl World {
         self.rpc_messages += u64::from(msg.body().is_rpc());
         for item in &msg.items {
             match item {
-                Body::Request(Request { boot: Some(_), kind, .. })
-                    if matches!(kind, RequestKind::WaitRingApplied { .. }) =>
-                {
+                Body::Request(Request {
+                    boot: Some(_),
+                    kind: RequestKind::WaitRingApplied { .. },
+                    ..
+                }) => {
                     *self.nodes[from].ring_reached_requests.entry(to).or_default() += 1;
                 }
                 Body::Raft(messages) => {
