@@ -15,9 +15,9 @@ impl FormatVersion {
     /// one.
     pub const BASE: FormatVersion = FormatVersion(2);
     /// The format of the previous release, from which this one can upgrade a running cluster.
-    pub const PREVIOUS: FormatVersion = FormatVersion(3);
+    pub const PREVIOUS: FormatVersion = FormatVersion(4);
     /// The format of this release, in which it creates clusters.
-    pub const CURRENT: FormatVersion = FormatVersion(4);
+    pub const CURRENT: FormatVersion = FormatVersion(5);
     /// The newest format that the decoders accept. Test builds also have a *trial format* after the
     /// current one, so that one build can play both releases of an upgrade.
     pub const NEWEST_READABLE: FormatVersion =

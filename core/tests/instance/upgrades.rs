@@ -195,7 +195,7 @@ fn additions_of_format_3_are_refused_until_the_upgrade_is_finalized() {
 
 #[test]
 fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
-    let previous = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::PREVIOUS };
+    let previous = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion(3) };
     let mut world = World::new();
     world.add_with(|config| config.formats = previous);
     world.run(Duration::from_secs(1));
@@ -339,7 +339,7 @@ fn sender_coordinates_a_statement_with_other_definitions_until_the_upgrade_is_fi
         let mut world = World::new();
         for _ in 0..2 {
             world.add_with(|config| {
-                config.formats = FormatRange::PREVIOUS_RELEASE;
+                config.formats.newest = FormatVersion(3);
                 // The table stays in a home on the first replica set.
                 config.parameters.clear();
             });
@@ -386,7 +386,7 @@ fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {
     thread_local!(static OMITS: std::cell::Cell<Option<bool>> = const { std::cell::Cell::new(None) });
     let mut world = World::new();
     for _ in 0..2 {
-        world.add_with(|config| config.formats = FormatRange::PREVIOUS_RELEASE);
+        world.add_with(|config| config.formats.newest = FormatVersion(3));
         world.run(Duration::from_secs(1));
     }
     (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
@@ -418,7 +418,7 @@ fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {
 fn a_leader_writes_a_clients_rows_only_after_the_upgrade_from_release_0_2() {
     let mut world = World::new();
     for _ in 0..2 {
-        world.add_with(|config| config.formats = FormatRange::PREVIOUS_RELEASE);
+        world.add_with(|config| config.formats.newest = FormatVersion(3));
         world.run(Duration::from_secs(1));
     }
     (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
