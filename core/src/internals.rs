@@ -37,9 +37,6 @@ pub mod payloads {
     pub use crate::backup_service::producer::Cursor as BackupCursor;
     pub use crate::backup_service::share::ShareTask;
     pub use crate::backup_service::shared_statement::WriteVolume;
-    pub use crate::call::in_block::{BlockRequest, BlockResponse};
-    pub use crate::call::routed_statement::RoutedResult;
-    pub use crate::engine::batch::{BatchResponse, VotedShare};
     pub use crate::feed::span::Survey;
 }
 

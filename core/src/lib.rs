@@ -15,7 +15,7 @@
 //! |---|---|---|
 //! | entry points | `internals`, [`offline`], [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status, client connections and stopped data directories |
 //! | user code | `expiry`, `call` | the deletion of expired rows, and the statements that enter routines, plugins and subscriptions, which are crates |
-//! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
+//! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `remote`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, statements on other instances, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
 //! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
 //! | persistence | `replication`, `cold` | Raft snapshots, log compaction and tables on disk |
@@ -83,6 +83,7 @@ mod quorum_loss;
 mod read_only;
 mod readiness;
 mod rebalance;
+mod remote;
 pub mod replay;
 mod replicas;
 mod replication;

@@ -392,6 +392,10 @@ wire_tags!(RetryReason {
     StatementOutdated = 2,
     PlanChanged = 3,
     OtherRelease = 4,
+    #[since(5)]
+    NeedsCoordinator = 5,
+    #[since(5)]
+    NeedsSession = 6,
 });
 
 /// The first byte of an encoded `SqlError` that has a retry reason. An error without one starts

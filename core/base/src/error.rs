@@ -59,6 +59,10 @@ pub enum RetryReason {
     /// The recipient of a forwarded statement runs a release that plans it differently. The sender
     /// must coordinate the statement itself.
     OtherRelease,
+    /// The statement cannot end within one replica set. Its session's instance must coordinate it.
+    NeedsCoordinator,
+    /// The statement runs on another instance, and needs state that only its session has.
+    NeedsSession,
 }
 
 /// PostgreSQL's message when a prepared statement's table has changed.
@@ -135,9 +139,33 @@ impl SqlError {
             .with_retry_reason(RetryReason::OtherRelease)
     }
 
-    /// Returns whether this error is [`SqlError::other_release`].
-    pub fn is_other_release(&self) -> bool {
-        self.retry_reason == Some(RetryReason::OtherRelease)
+    /// Returns the error (40001) with which an attempt that is confined to one replica set leaves
+    /// its statement to the coordinator. The attempt had no effect.
+    pub fn needs_coordinator() -> SqlError {
+        SqlError::new(SqlState::SerializationFailure, "statement must run on its coordinator")
+            .with_retry_reason(RetryReason::NeedsCoordinator)
+    }
+
+    /// Returns whether an attempt on one replica set that has failed with this error must be
+    /// repeated by the coordinator, which can reach all buckets.
+    pub fn is_for_coordinator(&self) -> bool {
+        matches!(
+            self.retry_reason,
+            Some(RetryReason::BucketNotOwned | RetryReason::NeedsCoordinator)
+        )
+    }
+
+    /// Returns the error (40001) with which another instance returns a statement to its session.
+    /// The statement had no effect.
+    pub fn needs_session() -> SqlError {
+        SqlError::new(SqlState::SerializationFailure, "statement must run in its own session")
+            .with_retry_reason(RetryReason::NeedsSession)
+    }
+
+    /// Returns whether the statement would fail in the same way again where it has run, and must
+    /// run somewhere else.
+    pub fn is_misplaced(&self) -> bool {
+        matches!(self.retry_reason, Some(RetryReason::NeedsCoordinator | RetryReason::NeedsSession))
     }
 
     /// Returns the retryable error (40001) for a statement that read rows that a concurrent

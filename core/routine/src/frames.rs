@@ -7,10 +7,10 @@ use basalt_base::{CatalogVersion, SqlResult, TransactionId};
 use basalt_exec::procedural::PendingWrites;
 use basalt_plan::Prepared;
 use basalt_plpgsql::{Program, Trace};
-use basalt_session::SessionContext;
 use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
+use basalt_session::{SessionContext, SessionMark};
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
@@ -133,13 +133,11 @@ impl SnapshotScope {
 /// The state to restore when a block with exception handlers fails.
 pub struct Savepoint {
     pub completed_statements: u64,
-    pub channel_actions: usize,
-    pub settings: SettingOverrides,
+    pub session: SessionMark,
     /// Whether the transaction already had a savepoint.
     pub is_nested: bool,
-    /// The positions in the order of advisory locks and of cursors.
+    /// The position in the order of advisory locks.
     pub locks: u64,
-    pub cursors: u64,
 }
 
 impl Frames {

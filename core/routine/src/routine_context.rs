@@ -53,7 +53,7 @@ pub struct RoutineContext<'a> {
     pub engine: &'a dyn RoutineEngine,
     pub interrupt: &'a Interrupt,
     /// The role, settings and transaction of the next statement. A context that `is_remote` belongs
-    /// to a routed statement, which is confined to this replica set.
+    /// to a statement that another instance has delegated.
     pub context: SessionContext,
     /// The notices of the statements that have run.
     pub notices: Vec<Notice>,
@@ -198,14 +198,14 @@ impl RoutineContext<'_> {
         self.notices.push(notice);
     }
 
-    /// Fails a routed call, so that it is run again on its session's instance. Does nothing if the
+    /// Fails a delegated call, so that it is run again on its session's instance. Does nothing if the
     /// call already runs there.
     pub(crate) fn require_session(&mut self) -> SqlResult<()> {
         self.frames.has_used_session = true;
         if !self.context.is_remote {
             return Ok(());
         }
-        Err(self.doom(SqlError::bucket_not_owned()))
+        Err(self.doom(SqlError::needs_session()))
     }
 
     /// Makes the current transaction fail with `error`, which no handler can catch, and returns it.
@@ -367,6 +367,8 @@ impl RoutineContext<'_> {
         let actions = &self.context.channels.statement_actions;
         if error.state == SqlState::TransactionResolutionUnknown
             && actions.borrow().count() > self.notifications_before
+            // The session of a delegated statement may still find its outcome.
+            && !self.context.is_remote
         {
             // The transaction may have committed, so listeners may miss its notifications.
             self.engine.lose_notifications();
@@ -383,11 +385,7 @@ impl RoutineContext<'_> {
 
     /// Returns a new policy for [`RoutineContext::retry`].
     pub fn retry_policy(&self) -> RetryPolicy {
-        RetryPolicy::new(if self.context.is_remote {
-            RetryScope::RoutedCall
-        } else {
-            RetryScope::Routine
-        })
+        RetryPolicy::new(RetryScope::Routine)
     }
 
     /// Prepares to repeat work that has failed with `error` and left nothing behind.
@@ -628,14 +626,12 @@ impl RoutineContext<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         transaction.enter_statement(transaction.is_read_committed());
-        // A routed statement returns to its session before it runs such a function.
+        // A delegated statement returns to its session before it runs such a function.
         if prepared.access.effects.may_wait && !self.context.is_remote {
             transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
         }
         let count = self.run_statement(prepared, params, rows)?;
-        if self.context.is_remote && !self.is_on_own_replicaset(transaction) {
-            return Err(SqlError::bucket_not_owned());
-        }
+        self.check_confinement(transaction)?;
         if matches!(prepared.plan, Plan::Ddl(..)) && prepared.procedural.is_none() {
             self.finish_ddl(prepared, params)
         } else {
@@ -663,8 +659,14 @@ impl RoutineContext<'_> {
         if outputs.is_empty() { Ok(()) } else { rows.row(&outputs) }
     }
 
-    pub fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
-        transaction.involves_only(self.engine.own_group())
+    /// Fails with [`SqlError::needs_coordinator`] if `transaction` is
+    /// [confined](Transaction::is_confined), and has used another replica set.
+    #[inline]
+    pub fn check_confinement(&self, transaction: &Transaction) -> SqlResult<()> {
+        if transaction.is_confined.get() && !transaction.involves_only(self.engine.own_group()) {
+            return Err(SqlError::needs_coordinator());
+        }
+        Ok(())
     }
 
     /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new

@@ -9,9 +9,8 @@ use basalt_exec::{Memory, NullSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
 use basalt_plpgsql::{BatchOutcome, Fetched, OpenCursor, RoutineRunner, Trace, TransactionEnd};
-use basalt_session::Notice;
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
-use basalt_session::runner;
+use basalt_session::{Notice, SessionMark, Undo, runner};
 use basalt_types::composite::CompositeType;
 use basalt_types::function_def::{AliasKind, DomainRef};
 use basalt_types::{Datum, SqlType, TextContext};
@@ -25,25 +24,25 @@ impl RoutineContext<'_> {
         Ok(Savepoint {
             is_nested: false,
             completed_statements: self.transaction()?.completed_statements(),
-            channel_actions: self.context.channels.statement_actions.borrow().count(),
-            settings: self.context.settings.borrow().overrides(),
+            session: self.context.mark(),
             locks: self.engine.locks_mark(),
-            cursors: self.context.routines.cursors.borrow().mark(),
         })
     }
 
     /// Undoes the changes to the session since `savepoint`.
-    pub(crate) fn restore_session(&mut self, savepoint: Savepoint) {
-        self.context.channels.statement_actions.borrow_mut().truncate(savepoint.channel_actions);
-        self.context.routines.cursors.borrow_mut().close_since(savepoint.cursors);
-        if !self.context.settings.borrow().overrides().shares(&savepoint.settings) {
-            self.context.settings.borrow_mut().rollback_to_savepoint(savepoint.settings);
-            self.apply_settings();
-        }
+    pub(crate) fn restore_session(&mut self, savepoint: &Savepoint, undo: Undo) {
+        self.roll_back_session(&savepoint.session, undo);
         self.release_locks_since(savepoint.locks);
     }
 
-    /// Checks that the cursor `name` exists. If a routed call does not find it, its session may
+    /// Undoes the changes to the session since `mark`, other than its locks.
+    pub fn roll_back_session(&mut self, mark: &SessionMark, undo: Undo) {
+        if self.context.roll_back(mark, undo) {
+            self.apply_settings();
+        }
+    }
+
+    /// Checks that the cursor `name` exists. If a delegated call does not find it, its session may
     /// have it.
     fn require_cursor(&mut self, name: &str) -> SqlResult<()> {
         if self.context.routines.cursors.borrow().contains(name) {
@@ -63,7 +62,7 @@ impl RoutineRunner for RoutineContext<'_> {
     }
 
     fn may_batch(&self) -> bool {
-        // A routed statement is confined to this replica set.
+        // A delegated statement is expected to stay on this replica set.
         !self.context.is_remote && !self.engine.leads_database(self.context.database)
     }
 
@@ -124,7 +123,7 @@ impl RoutineRunner for RoutineContext<'_> {
     fn commit_subtransaction(&mut self) {
         let savepoint = self.frames.savepoints.pop().expect("a subtransaction has begun");
         let mut settings = self.context.settings.borrow_mut();
-        settings.release_savepoint(&savepoint.settings);
+        settings.release_savepoint(savepoint.session.settings());
         settings.set_has_savepoint(savepoint.is_nested);
     }
 
@@ -141,7 +140,7 @@ impl RoutineRunner for RoutineContext<'_> {
             transaction.roll_back_to(savepoint.completed_statements);
             self.engine.rollback_to_savepoint(&transaction);
         }
-        self.restore_session(savepoint);
+        self.restore_session(&savepoint, Undo::Failure);
         Ok(())
     }
 

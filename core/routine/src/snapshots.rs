@@ -70,7 +70,6 @@ impl<'h> RoutineContext<'h> {
             } else {
                 SnapshotExtent::GlobalWanted
             };
-            let statements = self.context.routines.statements.borrow().clone();
             let outer_mark = self.context.routines.cursors.borrow_mut().begin_statement();
             let (result, scope) = self.in_scope(new_scope(extent), attempt);
             self.context.routines.cursors.borrow_mut().end_statement(outer_mark);
@@ -105,8 +104,7 @@ impl<'h> RoutineContext<'h> {
             self.frames.pending.clear();
             self.notices.truncate(notices);
             self.revive();
-            self.restore_session(before);
-            self.context.routines.statements.replace(statements);
+            self.restore_session(&before, basalt_session::Undo::Attempt);
             attempts = attempts.saturating_add(1);
         }
     }

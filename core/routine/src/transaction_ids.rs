@@ -158,9 +158,7 @@ impl RoutineContext<'_> {
                 transaction.enter_statement(transaction.is_read_committed());
                 own.run_in_engine(&delete, &id, &mut NullSink)
             })?;
-            if self.context.is_remote && !self.is_on_own_replicaset(&transaction) {
-                return Err(SqlError::bucket_not_owned());
-            }
+            self.check_confinement(&transaction)?;
             if deleted == 0 && !basalt_runtime::canary!(CommitAbandonedTransactionId) {
                 basalt_runtime::sometimes!("transaction IDs: an abandoned ID cannot commit");
                 return Err(abandoned());

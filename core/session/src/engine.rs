@@ -571,6 +571,23 @@ impl Notice {
     }
 }
 
+/// The severities of notices. The position of each is its tag in messages.
+const SEVERITIES: [&str; 5] = ["WARNING", "NOTICE", "INFO", "LOG", "DEBUG"];
+
+impl basalt_base::Wire for Notice {
+    fn write(&self, w: &mut basalt_base::codec::Writer) {
+        let tag = SEVERITIES.iter().position(|severity| *severity == self.severity);
+        w.u8(tag.expect("a notice has one of the listed severities") as u8);
+        self.message.write(w);
+    }
+
+    fn read(r: &mut basalt_base::codec::Reader) -> basalt_base::codec::CodecResult<Notice> {
+        let tag = r.u8()?;
+        let Some(severity) = SEVERITIES.get(usize::from(tag)) else { return r.unknown_tag(tag) };
+        Ok(Notice { severity, message: basalt_base::Wire::read(r)? })
+    }
+}
+
 /// The reason for interrupting a statement or session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InterruptReason {

@@ -191,7 +191,7 @@ fn set_config(
 }
 
 /// Makes `settings` those of the session, also for the rest of the running statement.
-fn replace_settings(context: &SessionContext, settings: Settings) -> SqlResult<()> {
+pub(crate) fn replace_settings(context: &SessionContext, settings: Settings) -> SqlResult<()> {
     if settings.text_style() != context.values.current_style() {
         context.values.style_changes.select(settings.text_style())?;
     }

@@ -40,7 +40,7 @@
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
 //! | [`routines`] | the state that functions, procedures and triggers use |
-//! | [`session_changes`] | the changes that a forwarded statement makes to its session |
+//! | [`session_changes`] | the changes that a statement makes to its session, their rollback and their transfer |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
 //! | [`audit`] | the records of the audit log |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
@@ -132,7 +132,7 @@ pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use runner::write_command;
 pub use sequences::SessionSequences;
-pub use session_changes::SessionChanges;
+pub use session_changes::{SessionChanges, SessionMark, Undo};
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use statement_timing::FinishedStatement;

@@ -101,8 +101,18 @@ impl ChannelActionSet {
 
     /// Discards all but the first `count` actions.
     pub fn truncate(&mut self, count: usize) {
+        if count >= self.count() {
+            return;
+        }
         self.positions.retain(|_, position| *position < count);
         self.bytes = self.positions.keys().map(|(action, _)| action.bytes()).sum();
+    }
+
+    /// Returns the actions after the first `count`, in order.
+    pub(crate) fn after(&self, count: usize) -> Vec<&ChannelAction> {
+        let mut later: Vec<_> = self.positions.iter().filter(|(_, at)| **at >= count).collect();
+        later.sort_unstable_by_key(|(_, position)| **position);
+        later.into_iter().map(|((action, _), _)| action).collect()
     }
 
     pub fn clear(&mut self) {
@@ -137,12 +147,25 @@ pub struct Channels {
     pub statement_actions: RefCell<ChannelActionSet>,
     /// The instance's token for a session that may notify, or `None` until it has been admitted.
     pub permit: RefCell<Option<Rc<()>>>,
+    /// Whether the session is on another instance, which alone can admit it.
+    is_remote: bool,
 }
 
 impl Channels {
     /// Creates the state of a remote session that listens on `names`. It receives no notifications.
-    pub fn remote(names: Vec<String>) -> Channels {
-        Channels { listens: RefCell::new(names.into_iter().collect()), ..Channels::default() }
+    /// `may_notify` is whether its own instance has admitted it.
+    pub fn remote(names: Vec<String>, may_notify: bool) -> Channels {
+        Channels {
+            listens: RefCell::new(names.into_iter().collect()),
+            permit: RefCell::new(may_notify.then(Rc::default)),
+            is_remote: true,
+            ..Channels::default()
+        }
+    }
+
+    /// Returns whether this is the copy of a session on another instance.
+    pub fn is_remote(&self) -> bool {
+        self.is_remote
     }
 
     /// Returns the names of the channels that the session listens on.

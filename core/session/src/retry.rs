@@ -30,14 +30,13 @@ pub enum RetryScope {
     Plan,
     /// A transaction of a routine or plugin, which plans and routes its statements again.
     Routine,
-    /// Like `Routine`, but confined to one replica set.
-    RoutedCall,
 }
 
 impl RetryScope {
     /// Returns whether repeating this work can avoid `error`.
     pub fn cures(self, error: &SqlError) -> bool {
         is_conflict(error)
+            && !error.is_misplaced()
             && match self {
                 RetryScope::Statement => error.is_statement_outdated(),
                 RetryScope::SnapshotQuery => {
@@ -53,7 +52,6 @@ impl RetryScope {
                 RetryScope::Route => error.is_bucket_not_owned(),
                 RetryScope::Plan => error.is_table_changed(),
                 RetryScope::Routine => true,
-                RetryScope::RoutedCall => !error.is_bucket_not_owned(),
             }
     }
 }
@@ -127,33 +125,26 @@ mod tests {
 
     #[test]
     fn each_failure_is_retried_by_the_scopes_that_can_cure_it() {
-        let all = [
-            Statement,
-            SnapshotQuery,
-            ReadCommitted,
-            Transaction,
-            Route,
-            Plan,
-            Routine,
-            RoutedCall,
-        ];
+        let all = [Statement, SnapshotQuery, ReadCommitted, Transaction, Route, Plan, Routine];
         let plain = |state| SqlError::new(state, "");
         let mut raised = plain(SqlState::SerializationFailure);
         raised.fields.is_raised = true;
         for (error, expected) in [
             (
                 SqlError::statement_outdated(),
-                &[Statement, SnapshotQuery, ReadCommitted, Transaction, Routine, RoutedCall][..],
+                &[Statement, SnapshotQuery, ReadCommitted, Transaction, Routine][..],
             ),
             (
                 plain(SqlState::SerializationFailure),
-                &[SnapshotQuery, ReadCommitted, Transaction, Routine, RoutedCall],
+                &[SnapshotQuery, ReadCommitted, Transaction, Routine],
             ),
-            (plain(SqlState::DeadlockDetected), &[SnapshotQuery, Transaction, Routine, RoutedCall]),
+            (plain(SqlState::DeadlockDetected), &[SnapshotQuery, Transaction, Routine]),
             (SqlError::bucket_not_owned(), &[Transaction, Route, Routine]),
-            (SqlError::table_changed(), &[Plan, Routine, RoutedCall]),
+            (SqlError::table_changed(), &[Plan, Routine]),
             (plain(SqlState::TransactionResolutionUnknown), &[]),
             (raised, &[]),
+            (SqlError::needs_session(), &[]),
+            (SqlError::needs_coordinator(), &[]),
         ] {
             let curing: Vec<_> = all.into_iter().filter(|scope| scope.cures(&error)).collect();
             assert_eq!(curing, expected, "{error}");

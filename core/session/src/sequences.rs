@@ -2,13 +2,16 @@
 //! fetched ahead.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, wire_struct};
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, Wire};
 
 /// The most recent value of each sequence that the session has used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionSequences {
-    values: BTreeMap<TableId, i64>,
+    /// The values, which a clone shares until either copy changes. The map is never empty.
+    values: Option<Arc<BTreeMap<TableId, i64>>>,
     /// The sequence of the most recent `nextval` call, which `lastval` refers to.
     last: Option<TableId>,
 }
@@ -22,16 +25,16 @@ impl SessionSequences {
 
     /// Records a value assigned by `setval`.
     pub fn set(&mut self, sequence: TableId, value: i64) {
-        self.values.insert(sequence, value);
+        Arc::make_mut(self.values.get_or_insert_default()).insert(sequence, value);
     }
 
     pub fn current_value(&self, sequence: TableId) -> Option<i64> {
-        self.values.get(&sequence).copied()
+        self.values.as_ref()?.get(&sequence).copied()
     }
 
     /// Iterates over the sequences and their current values, in the order of their IDs.
     pub fn values(&self) -> impl Iterator<Item = (TableId, i64)> {
-        self.values.iter().map(|(sequence, value)| (*sequence, *value))
+        self.values.as_deref().into_iter().flatten().map(|(sequence, value)| (*sequence, *value))
     }
 
     /// Returns `lastval`. Fails with SQLSTATE 55000 before the first `nextval`.
@@ -48,7 +51,18 @@ impl SessionSequences {
     }
 }
 
-wire_struct!(SessionSequences { values, last });
+impl Wire for SessionSequences {
+    fn write(&self, w: &mut Writer) {
+        self.values.as_deref().unwrap_or(&BTreeMap::new()).write(w);
+        self.last.write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<SessionSequences> {
+        let values: BTreeMap<TableId, i64> = Wire::read(r)?;
+        let values = (!values.is_empty()).then(|| Arc::new(values));
+        Ok(SessionSequences { values, last: Wire::read(r)? })
+    }
+}
 
 /// The values of other replica sets' sequences that a session has fetched for later statements.
 ///

@@ -1,87 +1,278 @@
-//! The changes that a forwarded statement makes to its session.
+//! The record of what a statement changes in its session, besides rows.
 //!
-//! A forwarded statement runs on another instance, with a copy of its session's state. Its calls of
-//! `pg_notify` and `set_config` are recorded there, returned with its result, and repeated in the
-//! session.
+//! Savepoints, exception blocks and retries undo these changes, and a statement that has run on
+//! another instance returns them to its session. All use the same four operations:
+//!
+//! ```text
+//!   mark ─► the statement runs ─┬► roll_back(mark)
+//!                               └► changes_since(mark) ─► to the session's instance ─► apply
+//! ```
+//!
+//! | state | after a failure | after an abandoned attempt | from another instance |
+//! |---|---|---|---|
+//! | settings | restored | restored | applied |
+//! | pending notifications | discarded | discarded | applied |
+//! | the names of custom settings, `currval` and `lastval` | kept | restored | applied |
+//! | prepared statements | kept | restored | never changed there |
+//! | new cursors | closed | closed | never left open there |
+//!
+//! The first column is PostgreSQL's behavior. Each operation names every field of its types, so
+//! that a new kind of state does not compile until it is handled.
 
-use basalt_base::{SqlError, SqlResult, wire_struct};
-use basalt_expr::CatalogFunctions;
-use basalt_expr::function::named;
-use basalt_types::Datum;
+use basalt_base::{SqlResult, wire_struct};
 
-/// The successful calls of `pg_notify` and `set_config` in one statement, each in call order.
+use crate::context::SessionContext;
+use crate::functions::replace_settings;
+use crate::listen_notify::ChannelAction;
+use crate::portal::Statements;
+use crate::sequences::SessionSequences;
+use crate::settings::{Assignment, SettingOverrides};
+
+/// The state of a session at one point. Taking and cloning a mark allocates nothing.
+#[derive(Clone, Debug)]
+pub struct SessionMark {
+    settings: SettingOverrides,
+    /// The number of the pending channel actions.
+    channel_actions: usize,
+    sequences: SessionSequences,
+    statements: Statements,
+    /// The position in the order of cursors.
+    cursors: u64,
+}
+
+impl SessionMark {
+    /// Returns the `SET` values at the mark.
+    pub fn settings(&self) -> &SettingOverrides {
+        &self.settings
+    }
+}
+
+/// The reason for a rollback, which determines how much it undoes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Undo {
+    /// The work has failed, and the client or an exception handler learns of that.
+    Failure,
+    /// The work runs again, and nothing may show that it has run before.
+    Attempt,
+}
+
+/// The changes to a session since a [mark](SessionMark).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionChanges {
-    notifications: Vec<NotifyCall>,
-    /// The last call for each setting and scope.
-    settings: Vec<SetConfigCall>,
+    /// The names of the new custom settings, some of which may have no value.
+    pub defined: Vec<String>,
+    pub assignments: Vec<Assignment>,
+    /// The channel and the payload of each notification, in order.
+    pub notifications: Vec<(String, String)>,
+    /// The `currval` and `lastval` state, if that has changed.
+    pub sequences: Option<SessionSequences>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct NotifyCall {
-    channel: String,
-    payload: String,
-}
+wire_struct!(SessionChanges { defined, assignments, notifications, sequences });
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct SetConfigCall {
-    name: String,
-    /// The new value, or `None` to reset the setting.
-    value: Option<String>,
-    is_local: bool,
-}
-
-wire_struct!(SessionChanges { notifications, settings });
-wire_struct!(NotifyCall { channel, payload });
-wire_struct!(SetConfigCall { name, value, is_local });
-
-impl SessionChanges {
+impl SessionContext {
+    /// Returns the present state of the session.
     #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.notifications.is_empty() && self.settings.is_empty()
+    pub fn mark(&self) -> SessionMark {
+        SessionMark {
+            settings: self.settings.borrow().overrides(),
+            channel_actions: self.channels.statement_actions.borrow().count(),
+            sequences: self.sequences.borrow().clone(),
+            statements: self.routines.statements.borrow().clone(),
+            cursors: self.routines.cursors.borrow().mark(),
+        }
     }
 
-    /// Records a call of `pg_notify` with the arguments `args`.
-    pub fn record_notify(&mut self, args: &[Datum]) {
-        let [channel, payload] = [0, 1].map(|at| text_at(args, at).unwrap_or_default());
-        self.notifications.push(NotifyCall { channel, payload });
+    /// Undoes the changes since `mark`. Returns whether that has changed a setting, in which case
+    /// the caller must derive its role and search path again.
+    pub fn roll_back(&self, mark: &SessionMark, undo: Undo) -> bool {
+        let SessionMark { settings, channel_actions, sequences, statements, cursors } = mark;
+        self.channels.statement_actions.borrow_mut().truncate(*channel_actions);
+        self.routines.cursors.borrow_mut().close_since(*cursors);
+        if undo == Undo::Attempt {
+            self.sequences.replace(sequences.clone());
+            self.routines.statements.replace(statements.clone());
+        }
+        let own = &mut *self.settings.borrow_mut();
+        if own.is_untouched_since(settings) {
+            return false;
+        }
+        match undo {
+            Undo::Failure => own.rollback_to_savepoint(settings.clone()),
+            Undo::Attempt => own.restore(settings.clone()),
+        }
+        if own.text_style() != self.values.current_style() {
+            self.values.style_changes.restore(own.text_style());
+        }
+        true
     }
 
-    /// Records a call of `set_config` with the arguments `args`.
-    pub fn record_set_config(&mut self, args: &[Datum]) {
-        let name = text_at(args, 0).unwrap_or_default();
-        let is_local = matches!(args.get(2), Some(Datum::Bool(true)));
-        self.settings.retain(|call| call.name != name || call.is_local != is_local);
-        self.settings.push(SetConfigCall { name, value: text_at(args, 1), is_local });
+    /// Returns whether the session has pending notifications that it did not have at `mark`.
+    pub fn has_notified_since(&self, mark: &SessionMark) -> bool {
+        self.channels.statement_actions.borrow().count() > mark.channel_actions
     }
 
-    /// Repeats the recorded calls through the session's `functions`.
+    /// Returns the changes since `mark`, or `None` if there are none.
+    #[inline]
+    pub fn changes_since(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
+        let is_unchanged = self.settings.borrow().is_untouched_since(&mark.settings)
+            && !self.has_notified_since(mark)
+            && *self.sequences.borrow() == mark.sequences;
+        if is_unchanged { None } else { self.collect_changes(mark) }
+    }
+
+    fn collect_changes(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
+        // A statement that leaves either of the last two runs on its session's instance.
+        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _ } = mark;
+        let mut changes = SessionChanges::default();
+        let own = self.settings.borrow();
+        if !own.is_untouched_since(settings) {
+            changes.defined = own.defined_since(settings);
+            changes.assignments = own.assignments_since(settings);
+        }
+        for action in self.channels.statement_actions.borrow().after(*channel_actions) {
+            let ChannelAction::Notify { channel, payload } = action else {
+                panic!("a session has changed its channels on another instance");
+            };
+            changes.notifications.push((channel.clone(), payload.clone()));
+        }
+        changes.sequences = Some(self.sequences.borrow().clone()).filter(|now| now != sequences);
+        (changes != SessionChanges::default()).then(|| Box::new(changes))
+    }
+
+    /// Makes the `changes` that a copy of this session has made. Outside a transaction, those that
+    /// end with the transaction are left out.
     ///
     /// # Errors
-    /// The first error of a call.
-    pub fn apply(&self, functions: &dyn CatalogFunctions) -> SqlResult<()> {
-        let find = |name: &'static str| {
-            named(name).next().ok_or_else(|| SqlError::internal(format!("there is no {name}()")))
-        };
-        for SetConfigCall { name, value, is_local } in &self.settings {
-            let value = value.as_deref().map_or(Datum::Null, Datum::text);
-            let args = [Datum::text(name.as_str()), value, Datum::Bool(*is_local)];
-            functions.call(find("set_config")?, &args)?;
+    /// `54000` if the session would have too many notifications or custom settings.
+    pub fn apply(&self, changes: SessionChanges) -> SqlResult<()> {
+        let SessionChanges { defined, assignments, notifications, sequences } = changes;
+        if let Some(sequences) = sequences {
+            self.sequences.replace(sequences);
         }
-        if self.notifications.is_empty() {
-            return Ok(());
+        if !(defined.is_empty() && assignments.is_empty()) {
+            let mut settings = self.settings.borrow().clone();
+            for name in &defined {
+                settings.define_custom(name)?;
+            }
+            for assignment in &assignments {
+                if !assignment.is_local || self.transaction.is_some() {
+                    settings.repeat(assignment)?;
+                }
+            }
+            replace_settings(self, settings)?;
         }
-        let notify = find("pg_notify")?;
-        for NotifyCall { channel, payload } in &self.notifications {
-            functions.call(notify, &[channel, payload].map(|text| Datum::text(text.as_str())))?;
+        let actions = &mut *self.channels.statement_actions.borrow_mut();
+        for (channel, payload) in notifications {
+            actions.add(ChannelAction::Notify { channel, payload })?;
         }
         Ok(())
     }
 }
 
-fn text_at(args: &[Datum], at: usize) -> Option<String> {
-    match args.get(at) {
-        Some(Datum::Text(text)) => Some(text.to_string()),
-        _ => None,
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use basalt_base::{InstanceId, TableId, TransactionId, UserId};
+    use basalt_parser::SetScope;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::settings::{LoginInfo, Settings};
+    use crate::{Transaction, session_values};
+
+    const NAMES: [&str; 4] = ["statement_timeout", "application_name", "app.a", "app.b"];
+
+    /// A change to a session: its kind, the setting, channel or sequence, and a value.
+    type Change = (u8, usize, u8);
+
+    fn session(earlier: &[Change]) -> SessionContext {
+        let settings = Settings::new(&LoginInfo { user: "bob", superuser: false });
+        let values = session_values(&"bob".into(), 1, settings.text_style());
+        let memory = basalt_exec::Budget::unlimited();
+        let mut context = SessionContext::detached(UserId(1), values, settings, memory);
+        let id = TransactionId { instance: InstanceId(1), number: 1 };
+        context.transaction = Some(Rc::new(Transaction::begin(id, 0)));
+        make(&context, earlier);
+        context
+    }
+
+    fn make(context: &SessionContext, changes: &[Change]) {
+        for &(kind, subject, value) in changes {
+            let (name, text) = (NAMES[subject], (value + 1).to_string());
+            let mut settings = context.settings.borrow_mut();
+            match kind {
+                0 => settings.set_text(SetScope::Session, name, &text).unwrap(),
+                1 => settings.set_text(SetScope::Local, name, &text).unwrap(),
+                2 => {
+                    let action = ChannelAction::Notify { channel: name.into(), payload: text };
+                    context.channels.statement_actions.borrow_mut().add(action).unwrap();
+                }
+                3 => {
+                    let sequence = TableId(subject as u32);
+                    context.sequences.borrow_mut().record_nextval(sequence, value.into());
+                }
+                4 => settings.reset(SetScope::Session, name).unwrap(),
+                _ => settings.reset(SetScope::Local, name).unwrap(),
+            }
+        }
+    }
+
+    /// Returns all that a client can observe, now and after a commit.
+    fn observe(context: &SessionContext) -> String {
+        let mut committed = context.settings.borrow().clone();
+        committed.end_transaction();
+        let actions = context.channels.statement_actions.borrow();
+        let (now, sequences) = (context.settings.borrow().changed(), context.sequences.borrow());
+        format!("{now:?} {:?} {:?} {sequences:?}", committed.changed(), actions.after(0))
+    }
+
+    fn changes(kinds: u8) -> impl Strategy<Value = Vec<Change>> {
+        proptest::collection::vec((0..kinds, 0..NAMES.len(), 0..2_u8), 0..8)
+    }
+
+    proptest! {
+        #[test]
+        fn abandoned_attempt_leaves_no_trace(earlier in changes(6), later in changes(6)) {
+            let context = session(&earlier);
+            let (mark, before) = (context.mark(), observe(&context));
+            make(&context, &later);
+            context.roll_back(&mark, Undo::Attempt);
+            prop_assert_eq!(observe(&context), before);
+            prop_assert_eq!(context.changes_since(&mark), None);
+        }
+
+        #[test]
+        fn changes_turn_a_copy_into_the_same_state(
+            earlier in changes(6),
+            later in changes(6),
+            fails: bool,
+        ) {
+            let (context, copy) = (session(&earlier), session(&earlier));
+            let mark = context.mark();
+            make(&context, &later);
+            if fails {
+                context.roll_back(&mark, Undo::Failure);
+            }
+            copy.apply(*context.changes_since(&mark).unwrap_or_default()).unwrap();
+            prop_assert_eq!(observe(&copy), observe(&context));
+        }
+
+        /// A guest gets only the current values, and does not reset any.
+        #[test]
+        fn changes_of_a_guest_have_the_same_effect(earlier in changes(6), later in changes(4)) {
+            let (local, sender, guest) = (session(&earlier), session(&earlier), session(&[]));
+            for (name, value) in sender.settings.borrow().changed() {
+                guest.settings.borrow_mut().set_text(SetScope::Session, &name, &value).unwrap();
+            }
+            guest.settings.borrow_mut().make_values_local();
+            guest.sequences.replace(sender.sequences.borrow().clone());
+            let mark = guest.mark();
+            make(&local, &later);
+            make(&guest, &later);
+            sender.apply(*guest.changes_since(&mark).unwrap_or_default()).unwrap();
+            prop_assert_eq!(observe(&sender), observe(&local));
+        }
     }
 }

@@ -14,6 +14,7 @@
 //! Names that contain a dot are custom settings for applications, and accept any text.
 //! Once assigned, a custom setting exists for the rest of the session, with an empty default.
 
+mod assignments;
 mod changes;
 mod custom;
 mod definitions;
@@ -51,6 +52,7 @@ use crate::follower_reads::{ReadPreference, Staleness};
 use custom::{check_custom_name, check_custom_size, is_custom};
 use definitions::{SETTINGS, Setting};
 
+pub use assignments::Assignment;
 pub use definitions::SERVER_VERSION;
 pub use memory_limit::{memory_limit_scope_error, parse_memory_limit};
 pub use routines::CallerSettings;

@@ -161,6 +161,9 @@ pub struct Transaction {
     /// Whether a batch has committed all work of this transaction, under another ID. No statement
     /// may follow, and a later error must not be reported as a rollback.
     pub has_committed_early: Cell<bool>,
+    /// Whether the transaction runs for a session on another instance, and must leave a statement
+    /// to that session instead of using a second replica set.
+    pub is_confined: Cell<bool>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
     /// acquisition of a session-level advisory lock.
@@ -270,6 +273,7 @@ impl Transaction {
             followers: RefCell::default(),
             prepares_concurrently: Cell::new(false),
             has_committed_early: Cell::new(false),
+            is_confined: Cell::new(false),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),

@@ -295,6 +295,8 @@ pub enum PreparedOutcome {
     Decide {
         clock: Timestamp,
         others: Vec<GroupId>,
+        /// The receipt to log with the decision, if the transaction is a delegated statement.
+        receipt: Option<Receipt>,
     },
     /// Commits with a `stamp` that the primary or the final votes have determined. `others` are the
     /// participants that must be notified.
@@ -614,28 +616,40 @@ impl ShardReplica {
     /// primary participant, this entry is the two-phase commit decision.
     ///
     /// # Errors
-    /// Fails without any effect if this replica is not the leader.
+    /// Fails without any effect if this replica is not the leader, or if the decision has a receipt
+    /// that is of another term or fenced.
     pub fn end_prepared(
         &mut self,
         now: Now,
         transaction: TransactionId,
         outcome: PreparedOutcome,
     ) -> Result<LogIndex, ProposeError> {
+        if let PreparedOutcome::Decide { receipt: Some(Receipt { id, .. }), .. } = outcome
+            && (self.leader_term != Some(id.term) || self.receipts.is_fenced(id))
+        {
+            return Err(ProposeError::NotLeader);
+        }
         let mut tick_after = |seen| {
             self.clock.observe(seen);
             self.clock.tick(now.wall)
         };
-        let (commit, stamp, others) = match outcome {
-            PreparedOutcome::Abort => (None, Timestamp(0), Vec::new()),
-            PreparedOutcome::Decide { clock, others } => {
+        let (commit, stamp, others, receipt) = match outcome {
+            PreparedOutcome::Abort => (None, Timestamp(0), Vec::new(), None),
+            PreparedOutcome::Decide { clock, others, receipt } => {
                 let stamp = tick_after(clock);
-                (Some(stamp), stamp, others)
+                (Some(stamp), stamp, others, receipt)
             }
-            PreparedOutcome::Commit { stamp, others } => (Some(tick_after(stamp)), stamp, others),
+            PreparedOutcome::Commit { stamp, others } => {
+                (Some(tick_after(stamp)), stamp, others, None)
+            }
         };
-        let entry = ShardEntry::End { commit, transaction, others, stamp };
+        // An entry has room for only one receipt.
+        let may_share = receipt.is_none();
+        let entry = ShardEntry::End { commit, transaction, others, stamp, receipt };
         let index = match self.ledger.transaction(transaction) {
-            Some(TwoPhaseRecord::Prepared(prepared)) if prepared.intents.is_empty() => {
+            Some(TwoPhaseRecord::Prepared(prepared))
+                if may_share && prepared.intents.is_empty() =>
+            {
                 self.append_step(now, entry.encode(), prepared.writes.len())?
             }
             _ => self.append(now, entry.encode())?,
@@ -647,7 +661,9 @@ impl ShardReplica {
     /// Applies the `End` entry at `index`, which commits or discards the writes of a prepared
     /// transaction. Returns the number of buffered row writes, which excludes intents.
     fn end_transaction(&mut self, index: LogIndex, entry: &ShardEntry) -> usize {
-        let &ShardEntry::End { commit, transaction, ref others, stamp } = entry else { return 0 };
+        let &ShardEntry::End { commit, transaction, ref others, stamp, .. } = entry else {
+            return 0;
+        };
         self.unlisted_changes.remove(&transaction);
         let ended = self.ledger.end(index, transaction, commit.and(Some(stamp)), others);
         let Some(prepared) = ended else { return 0 };

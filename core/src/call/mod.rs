@@ -4,19 +4,18 @@
 //! In a transaction block, each is one statement of the client's transaction. Otherwise it is a
 //! transaction of its own, which is repeated after a conflict.
 //!
-//! [`body`] executes a procedure once, in any language. A [`routed`] statement runs, with its user
-//! code, at the leader of its rows. [`in_block`] does the same within a transaction block.
+//! [`body`] executes a procedure once, in any language. [`delegation`] sends a statement with all its
+//! user code to the leader of its rows, where [`delegated`] runs it.
 
 pub mod body;
-pub mod in_block;
-pub mod routed;
-pub mod routed_statement;
+mod delegated;
+pub mod delegation;
 mod work;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::write::table_rewrite::TableRewrite;
-use basalt_exec::{RowSink, Slice, SqlRunner};
+use basalt_exec::{CommandTag, RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_expr::function::Body;
@@ -27,7 +26,7 @@ use basalt_routine::must_be_serializable;
 use basalt_runtime::futures::Task;
 use basalt_session::{
     BarrierState, Call, CommandCompletion, CommitBarrier, Notice, Outcome, StatementEngine, Tag,
-    result_not_sent,
+    Undo, result_not_sent,
 };
 use basalt_shard::transactions::transaction_lost;
 use basalt_subscriber::subscription_statement;
@@ -36,16 +35,16 @@ use basalt_types::function_def::FunctionBody;
 use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
-use self::routed_statement::as_notice;
 use self::work::{Work, run_as_statement};
 use crate::ddl::concurrent_index;
 use crate::engine::{InstanceEngine, plugins, subscriptions};
 use crate::errors::{failed, not_retried};
 use crate::fiber::FiberConfig;
+use crate::message::BlockProgress;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
-use crate::state::{InstanceHandle, RoutineRunner};
+use crate::state::{Delegated, InstanceHandle, RoutineRunner};
 
 /// The result of a statement that has succeeded.
 struct Called<T> {
@@ -65,6 +64,16 @@ impl RoutineRunner for Routines {
         rows: &'a mut dyn RowSink,
     ) -> Task<'a, Outcome> {
         execute(instance, call, rows)
+    }
+
+    fn execute_delegated<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        delegated: Delegated<'a>,
+        rows: &'a mut dyn RowSink,
+    ) -> Task<'a, (SqlResult<CommandTag>, Option<Box<BlockProgress>>)> {
+        Box::pin(delegated::execute(instance, call, delegated, rows))
     }
 
     fn convert_rows<'a>(
@@ -120,7 +129,7 @@ fn execute<'a>(
             outcome(run_in_routine_context(instance, call, &mut block).await)
         }),
         Plan::Call(plan) => Box::pin(async move {
-            let Called { output, notices, barrier } = match run(instance, call, plan).await {
+            let Called { output, notices, barrier } = match run(instance, call, plan, rows).await {
                 Ok(called) => called,
                 Err(error) => return failed(error),
             };
@@ -159,17 +168,12 @@ async fn run_procedural(
 ) -> SqlResult<Called<Tag>> {
     let mut copy = call.context.routines.copy.take();
     if copy.is_none()
-        && routed::destination(&instance.borrow(), call, &[]).is_some()
-        && let Some(done) = Box::pin(routed::send(instance, call, &[])).await?
+        && delegation::destination(&instance.borrow(), call, &[]).is_some()
+        && let Some(done) = Box::pin(delegation::execute(instance, call, &[], rows)).await?
     {
-        done.rows.iter().try_for_each(|row| rows.row(row)).map_err(|error| {
-            if call.context.routines.has_committed.get() { result_not_sent(&error) } else { error }
-        })?;
-        let output = done.tag(call.prepared);
-        let notices = done.notices.into_iter().map(as_notice).collect();
-        return Ok(Called { output, notices, barrier: None });
+        return Ok(Called { output: done.tag.into(), notices: done.notices, barrier: None });
     }
-    let before = routed::completed_statements(call);
+    let before = delegation::completed_statements(call);
     let sole_call = sole_function_call(call);
     let mut statement = |routine_context: &mut RoutineContext<'_>| {
         rows.restart();
@@ -181,7 +185,7 @@ async fn run_procedural(
             copy.as_deref_mut(),
         )?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
-        routed::review(instance, routine_context, call, &[], returned.unwrap_or(0), before);
+        delegation::review(instance, routine_context, call, &[], returned.unwrap_or(0), before);
         Ok(tag)
     };
     let called = run_in_routine_context(instance, call, &mut statement).await;
@@ -294,11 +298,12 @@ async fn with_routine_context<T>(
 }
 
 /// Evaluates the arguments of a `CALL` or `DO` and runs its procedure, locally or on another
-/// instance. Returns the values of the output parameters.
+/// instance. Returns the values of the output parameters, unless it has sent them to `rows`.
 async fn run(
     instance: &InstanceHandle,
     call: &Call<'_>,
     plan: &CallPlan,
+    rows: &mut dyn RowSink,
 ) -> SqlResult<Called<Vec<Datum>>> {
     let is_autocommit = call.context.transaction.is_none();
     let arguments = match &plan.arguments {
@@ -336,11 +341,10 @@ async fn run(
             Box::pin(query_arguments(instance, &Call { prepared, ..*call })).await?
         }
     };
-    if routed::destination(&instance.borrow(), call, &arguments).is_some()
-        && let Some(mut done) = Box::pin(routed::send(instance, call, &arguments)).await?
+    if delegation::destination(&instance.borrow(), call, &arguments).is_some()
+        && let Some(done) = Box::pin(delegation::execute(instance, call, &arguments, rows)).await?
     {
-        let notices = done.notices.into_iter().map(as_notice).collect();
-        return Ok(Called { output: done.rows.pop().unwrap_or_default(), notices, barrier: None });
+        return Ok(Called { output: Vec::new(), notices: done.notices, barrier: None });
     }
     if is_autocommit
         && plan.procedure.body == FunctionBody::Plugin
@@ -351,15 +355,21 @@ async fn run(
         let notices = done.notices.into_iter().map(as_notice).collect();
         return Ok(Called { output: done.outputs, notices, barrier: None });
     }
-    let before = routed::completed_statements(call);
+    let before = delegation::completed_statements(call);
     let is_sole_call = is_autocommit && plan.procedure.body == FunctionBody::Plpgsql;
     run_in_routine_context(instance, call, &mut |routine_context| {
         routine_context.frames.current.owns_transaction = is_autocommit;
         routine_context.frames.sole_call = is_sole_call.then_some(plan.procedure.oid);
         body::run(instance, routine_context, plan, &arguments)
-            .inspect(|_| routed::review(instance, routine_context, call, &arguments, 1, before))
+            .inspect(|_| delegation::review(instance, routine_context, call, &arguments, 1, before))
     })
     .await
+}
+
+/// Restores the severity of a notice that a plugin's procedure has raised on another instance.
+fn as_notice(message: SqlError) -> Notice {
+    let is_warning = message.state.code().starts_with("01");
+    Notice { severity: if is_warning { "WARNING" } else { "NOTICE" }, message }
 }
 
 /// Evaluates the arguments `exprs` of `call`, which have no side effects.
@@ -431,8 +441,7 @@ fn run_transaction<T>(
     work: Work<'_, T>,
 ) -> SqlResult<(T, Option<CommitBarrier>)> {
     let mut retries = routine_context.retry_policy();
-    // A rollback keeps prepared statements, but a repeated `PREPARE` must not find its own.
-    let statements = routine_context.context.routines.statements.borrow().clone();
+    let mark = routine_context.context.mark();
     loop {
         if must_be_serializable(prepared) {
             routine_context.begin(false)
@@ -460,7 +469,7 @@ fn run_transaction<T>(
         }
         routine_context.retry(error.clone(), &mut retries)?;
         routine_context.notices.clear();
-        routine_context.context.routines.statements.replace(statements.clone());
+        routine_context.roll_back_session(&mark, Undo::Attempt);
         if error.is_table_changed()
             && prepared.procedural.is_some()
             && !routine_context.is_current(prepared)

@@ -2,6 +2,7 @@
 
 use basalt_base::SqlResult;
 use basalt_routine::RoutineContext;
+use basalt_session::Undo;
 
 use crate::errors::not_retried;
 
@@ -14,28 +15,20 @@ pub(super) fn run_as_statement<T>(
     work: Work<'_, T>,
 ) -> SqlResult<T> {
     let transaction = routine_context.transaction()?;
-    let done = transaction.completed_statements();
-    let notifications = routine_context.context.channels.statement_actions.borrow().count();
-    let cursors = routine_context.context.routines.cursors.borrow().mark();
-    let settings = routine_context.context.settings.borrow().overrides();
+    let (done, mark) = (transaction.completed_statements(), routine_context.context.mark());
     let lasting_calls = transaction.lasting_calls.get();
-    let statements = routine_context.context.routines.statements.borrow().clone();
     let output = work(routine_context);
     routine_context.report_released_snapshots(&transaction);
     routine_context.settle().and(output).map_err(|error| {
         transaction.roll_back_to(done);
         routine_context.engine.rollback_to_savepoint(&transaction);
-        routine_context.context.channels.statement_actions.borrow_mut().truncate(notifications);
-        routine_context.context.routines.cursors.borrow_mut().close_since(cursors);
-        if error.is_table_changed() {
-            if transaction.lasting_calls.get() != lasting_calls {
-                return not_retried();
-            }
-            // The session repeats the statement.
-            routine_context.context.routines.statements.replace(statements);
+        // The session repeats a statement after a schema change, unless it has had lasting effects.
+        if error.is_table_changed() && transaction.lasting_calls.get() == lasting_calls {
+            routine_context.roll_back_session(&mark, Undo::Attempt);
             routine_context.notices.clear();
-            routine_context.context.settings.borrow_mut().rollback_to_savepoint(settings);
+            return error;
         }
-        error
+        routine_context.roll_back_session(&mark, Undo::Failure);
+        if error.is_table_changed() { not_retried() } else { error }
     })
 }

@@ -14,10 +14,10 @@
 use basalt_runtime::{Completion, Lane, PeerAddr, Resolver};
 use basalt_session::InterruptReason;
 
-use super::{dispatch, statements, try_dispatch};
+use super::{dispatch, try_dispatch};
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind};
 use crate::monitor::activity::is_large_report;
-use crate::query::forward::guest_statement::{self, Progress};
+use crate::remote::handler::{self, Progress};
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
 use crate::transport::inflight_requests::{self, Caller};
@@ -31,7 +31,7 @@ pub fn start_next(instance: &InstanceHandle) -> bool {
     let is_admitted = forwarded.is_none() || instance.borrow().env.scheduler.try_admit(0);
     let progress = match forwarded {
         Some(_) if !is_admitted => None,
-        Some(forwarded) => statements::try_start(instance, forwarded, request.kind.write_id()),
+        Some(forwarded) => handler::try_start(instance, forwarded, request.kind.write_id()),
         // The task of a retransmitted request keeps its response for the copies.
         None if is_retransmitted(&instance.borrow(), &request.kind) => None,
         None => try_dispatch(&mut instance.borrow_mut(), &request.kind).map(Progress::from),
@@ -203,7 +203,7 @@ async fn handle_request(mut call: IncomingCall, kind: RequestKind, is_admitted: 
 /// Continues a statement that has made `progress`, and responds to it.
 async fn finish_statement(mut call: IncomingCall, progress: Box<Progress>) {
     let interrupt = &call.caller.interrupt;
-    let running = boxed(|| guest_statement::finish(&call.instance, *progress, interrupt));
+    let running = boxed(|| handler::finish(&call.instance, *progress, interrupt));
     let response = with_background(running, wake_on(&mut call.interrupted)).await;
     let state = &mut *call.instance.borrow_mut();
     let response = end(state, &call.caller, response);

@@ -4,7 +4,6 @@ mod feed;
 mod follower;
 pub mod incoming;
 mod shard;
-mod statements;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -28,6 +27,7 @@ use crate::membership::resignation;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::monitor::signals;
 use crate::quorum_loss::survey::force_group;
+use crate::remote::handler;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
@@ -60,12 +60,13 @@ pub async fn dispatch(
         kind => (None, kind),
     };
     match kind {
-        RequestKind::Execute(request) if !statements::accepts(&instance.borrow(), &request) => {
+        RequestKind::Execute(request) if !handler::accepts(&instance.borrow(), &request) => {
             not_leader(instance, request.group)
         }
         RequestKind::Execute(request) => {
-            boxed(|| statements::serve(instance, &request, write_id, interrupt)).await
+            boxed(|| handler::serve(instance, request, write_id, interrupt)).await
         }
+        RequestKind::Format4(_) => ResponseKind::Failed(SqlError::bucket_not_owned()),
         RequestKind::Plugin(request) => {
             boxed(|| crate::engine::plugins::handle(instance, *request, interrupt)).await
         }

@@ -19,16 +19,16 @@
 //! has no vote.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, GroupId, SqlResult, SqlState, format};
+use basalt_base::{CatalogVersion, GroupId, SqlResult, SqlState};
 use basalt_cluster::draft::concurrent_change;
-use basalt_session::{BatchResult, Interrupt, Transaction, result_not_sent};
-use basalt_shard::txn::entry::PREPARE_RECEIPTS_SINCE;
+use basalt_session::{BatchResult, CommandCompletion, Interrupt, Transaction, result_not_sent};
 use basalt_shard::txn::receipts::WriteId;
 
-use super::batch::{Batch, BatchResponse, Share, VotedShare, may_write};
+use super::batch::{Batch, Share, may_write};
 use crate::errors::outcome_unknown;
-use crate::message::{BatchPrepare, ForwardedRequest, RequestKind, ResponseKind};
+use crate::message::{End, Execute, Executed, Prepare, RequestKind, ResponseKind, Vote};
 use crate::state::State;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
@@ -44,7 +44,6 @@ const EXECUTIONS_MAX: usize = 64;
 pub(super) fn offer(batch: &Batch<'_>) -> Option<OneRoundOffer> {
     let (state, transaction) = (&*batch.instance.borrow(), batch.transaction);
     let is_possible = batch.calls.len() <= EXECUTIONS_MAX
-        && state.replicas.cluster_format() >= PREPARE_RECEIPTS_SINCE
         && transaction.is_unused()
         // At READ COMMITTED, each statement is validated on its own.
         && !transaction.is_read_committed()
@@ -56,12 +55,11 @@ pub(super) fn offer(batch: &Batch<'_>) -> Option<OneRoundOffer> {
     for (group, call) in &batch.calls {
         *has_writes.entry(*group).or_default() |= may_write(call);
     }
-    if has_writes.len() < 2 || has_writes.values().any(|writes| !writes) {
+    if has_writes.values().any(|writes| !writes) {
         return None;
     }
-    let catalog = check_definitions(state, batch).ok()?;
-    let writers = has_writes.into_keys().collect();
-    (!state.replicas.has_newer_catalog(catalog)).then_some(OneRoundOffer { writers, catalog })
+    let writers: Vec<GroupId> = has_writes.into_keys().collect();
+    one_round::offer(state, &writers, |state| check_definitions(state, batch))
 }
 
 /// The [check](coordinator::DefinitionCheck) of the definitions that `batch` and its caller use.
@@ -94,11 +92,10 @@ pub(super) async fn commit(
     let primary = if offer.writers.contains(&own) { own } else { offer.writers[0] };
     let requests = add_prepares(batch, &transaction, shares, primary, &offer);
     let (mut votes, mut responses) = (Vec::new(), BTreeMap::new());
-    let send =
-        async |(id, share): (_, ForwardedRequest)| (share.group, send(batch, id, share).await);
+    let send = async |(id, share): (_, Arc<Execute>)| (share.group, send(batch, id, share).await);
     for (group, (vote, response)) in wait::join(requests.into_iter().map(send)).await {
         votes.push((group, vote));
-        responses.extend(response.map(|response| (group, response.results.into_iter())));
+        responses.extend(response.map(|response| (group, response.outputs.into_iter())));
     }
     let votes = one_round::collect_votes(&transaction, votes);
     let check = &|state: &State| check_definitions(state, batch);
@@ -127,10 +124,12 @@ pub(super) async fn commit(
     for (group, call) in &batch.calls {
         let lost =
             || outcome_unknown().with_detail("The transaction committed, but its result was lost.");
-        let result = responses.get_mut(group).and_then(Iterator::next).ok_or_else(lost)?;
-        results.push(Ok(batch
-            .accept(*group, call, result)
-            .map_err(|error| result_not_sent(&error))?));
+        let output = responses.get_mut(group).and_then(Iterator::next).ok_or_else(lost)?;
+        let result = batch.read_output(*group, call, &output).and_then(|rows| {
+            let completion = CommandCompletion { tag: output.tag.into(), notices: output.notices };
+            batch.count(*group, call, rows, completion)
+        });
+        results.push(Ok(result.map_err(|error| result_not_sent(&error))?));
     }
     Ok(Some(results))
 }
@@ -140,25 +139,26 @@ pub(super) async fn commit(
 fn add_prepares(
     batch: &Batch<'_>,
     transaction: &Transaction,
-    mut shares: BTreeMap<GroupId, Share>,
+    shares: BTreeMap<GroupId, Share>,
     primary: GroupId,
     offer: &OneRoundOffer,
-) -> Vec<(WriteId, ForwardedRequest)> {
+) -> Vec<(WriteId, Arc<Execute>)> {
     transaction.begin_statement();
     transaction.next_attempt();
-    for (group, share) in &mut shares {
-        batch.add_state(share, transaction.progress(*group));
-    }
+    let count = shares.len();
+    let request = |(group, share)| batch.request(group, share, count, transaction.progress(group));
+    let requests: Vec<Execute> = shares.into_iter().map(request).collect();
     for (group, call) in &batch.calls {
         transaction.advance(*group, may_write(call), None);
     }
-    let request = |(group, share): (GroupId, Share)| {
-        let progress = transaction.progress(group);
-        let prepare = BatchPrepare { transaction: progress, primary, offer: offer.clone() };
-        let id = forwarded_write::write_id(&batch.instance.borrow(), group, transaction.id());
-        (id, share.into_request(group, offer.writers.len(), Some(Box::new(prepare))))
+    let with_prepare = |request: Execute| {
+        let progress = transaction.progress(request.group);
+        let prepare = Prepare { transaction: progress, primary, offer: offer.clone() };
+        let id =
+            forwarded_write::write_id(&batch.instance.borrow(), request.group, transaction.id());
+        (id, Arc::new(Execute { prepare: Some(Box::new(prepare)), ..request }))
     };
-    shares.into_iter().map(request).collect()
+    requests.into_iter().map(with_prepare).collect()
 }
 
 /// Sends `share` to the leader of its replica set as the write `id`. Returns the leader's vote, and
@@ -167,8 +167,8 @@ fn add_prepares(
 async fn send(
     batch: &Batch<'_>,
     id: WriteId,
-    share: ForwardedRequest,
-) -> (RpcOutcome, Option<BatchResponse>) {
+    share: Arc<Execute>,
+) -> (RpcOutcome, Option<Box<Executed>>) {
     let (instance, group) = (batch.instance, share.group);
     let outcome = if instance.borrow().serves_group(group) {
         batch.serve_locally(share, Some(id)).await
@@ -179,17 +179,23 @@ async fn send(
         let outcome = forwarded_write::call_as(instance, group, id, request, deadline, &never);
         outcome.await.unwrap_or(RpcOutcome::Unknown)
     };
-    let payload = match outcome {
-        RpcOutcome::Response(ResponseKind::Payload(payload)) => payload,
+    let executed = match outcome {
+        RpcOutcome::Response(ResponseKind::Executed(executed)) => executed,
         RpcOutcome::Response(ResponseKind::NotLeader(_) | ResponseKind::LogPosition { .. }) => {
             return (RpcOutcome::NotExecuted, None);
         }
         outcome => return (outcome, None),
     };
-    let Ok(VotedShare { response, vote, committed }) = format::decode(payload, "batch vote") else {
-        return (RpcOutcome::Unknown, None);
+    // A share that has not run to its end has not been prepared either.
+    let End::Voted { vote, committed } = executed.end else {
+        return (RpcOutcome::NotExecuted, None);
     };
     instance.borrow_mut().txn.advance_log_position(group, id.term, committed);
-    let vote = vote.and_then(|vote| ResponseKind::decode(vote).ok());
-    (vote.map_or(RpcOutcome::Unknown, RpcOutcome::Response), Some(response))
+    let vote = vote.map(|vote| match vote {
+        Vote::Final(timestamp) => ResponseKind::FinalVote(timestamp),
+        Vote::Conditional { has_read, clock, changes } => {
+            ResponseKind::Prepared { has_read, clock, changes }
+        }
+    });
+    (vote.map_or(RpcOutcome::Unknown, RpcOutcome::Response), Some(executed))
 }

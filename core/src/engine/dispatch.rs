@@ -8,12 +8,16 @@
 //! ```
 //!
 //! A step that produces the statement's result or error ends the statement. Any other step reports
-//! an [`Outcome`]. [`steps`](super::steps) carries the steps out.
+//! an [`Outcome`]. [`steps`](super::steps) carries the steps out. For a statement with user code,
+//! `Local` means that it runs in its own session, from where its parts are routed one by one.
 
-use basalt_base::GroupId;
+use basalt_base::{GroupId, SqlError};
 use basalt_runtime::Mono;
 
 use crate::deadline::LeaderDeadline;
+use crate::errors::{no_leader, outcome_unknown};
+use crate::message::Reason;
+use crate::remote::sender::Miss;
 
 /// The location of a statement's rows relative to this instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,8 +39,8 @@ pub enum Outcome {
     FollowersDeclined(Placement),
     /// The lookup needs the general executor.
     PointDeclined,
-    /// The statement needs rows that its replica set lacks, or the leader cannot plan it.
-    NeedsCoordinator,
+    /// This instance or another one has found that it cannot end the statement.
+    Declined(Reason),
     /// This instance lost the leadership during the statement.
     Deposed(GroupId),
     /// The receiver of the request is not a serving leader, and has not executed it.
@@ -50,6 +54,19 @@ pub enum Outcome {
     /// A bucket is between two owners.
     BucketMoving,
     Waited,
+}
+
+impl Outcome {
+    /// Returns the outcome of an attempt on the leader of `group` that has ended with `miss`.
+    pub fn of(group: GroupId, miss: Miss) -> Outcome {
+        match miss {
+            Miss::NotServing => Outcome::NotLeader(group),
+            Miss::NotExecuted => Outcome::NotExecuted,
+            Miss::NoResponse => Outcome::NoResponse(group),
+            Miss::RowsLost => Outcome::RowsLost(group),
+            Miss::Declined(reason) => Outcome::Declined(reason),
+        }
+    }
 }
 
 /// An action toward a statement's result.
@@ -78,12 +95,24 @@ pub enum Failure {
     OutcomeUnknown,
 }
 
+impl Failure {
+    /// Returns the error for the client.
+    pub fn error(self) -> SqlError {
+        match self {
+            Failure::NoLeader(group) => no_leader(group),
+            Failure::OutcomeUnknown => outcome_unknown(),
+        }
+    }
+}
+
 /// The properties of a statement, and the history of its attempts, that determine its next step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts {
     /// Whether the statement is a primary key lookup.
     pub is_point: bool,
     pub may_use_followers: bool,
+    /// Whether the statement runs functions, a procedure or triggers.
+    pub has_user_code: bool,
     /// Whether the statement must not be forwarded, because it has no text, reads the state of its
     /// session, or has effects that a lost response would hide.
     pub is_unforwardable: bool,
@@ -105,7 +134,7 @@ impl Attempts {
     /// Records an `outcome` at the time `now`.
     pub fn record(&mut self, outcome: Outcome, now: Mono) {
         let began = std::mem::replace(&mut self.now, now);
-        self.is_distributed |= outcome == Outcome::NeedsCoordinator;
+        self.is_distributed |= matches!(outcome, Outcome::Declined(_));
         self.has_lost_response |= matches!(outcome, Outcome::NoResponse(_) | Outcome::RowsLost(_));
         // The time of an execution that was lost does not count as waiting for a leader.
         match outcome {
@@ -113,7 +142,7 @@ impl Attempts {
                 self.deadline.restart(now);
             }
             Outcome::NoResponse(_) => self.deadline.record_attempt(self.silent_until, now),
-            Outcome::NotLeader(_) | Outcome::NeedsCoordinator | Outcome::BucketMoving => {
+            Outcome::NotLeader(_) | Outcome::Declined(_) | Outcome::BucketMoving => {
                 self.deadline.record_attempt(began, now);
             }
             Outcome::Routed(_)
@@ -145,10 +174,17 @@ pub fn next_step(attempts: &Attempts, outcome: Outcome) -> Step {
         Outcome::NoResponse(_) | Outcome::RowsLost(_) if attempts.commits => {
             Step::Fail(Failure::OutcomeUnknown)
         }
+        // A transaction block can return to the start of the statement, and need not wait.
+        Outcome::NoResponse(_) | Outcome::RowsLost(_) | Outcome::NotLeader(_)
+            if attempts.has_user_code && !attempts.commits =>
+        {
+            Step::Local
+        }
+        Outcome::Declined(_) if attempts.has_user_code => Step::Local,
         Outcome::NoResponse(group) | Outcome::RowsLost(group) | Outcome::NotLeader(group) => {
             Step::Wait(Delay::Leader(group))
         }
         Outcome::BucketMoving => Step::Wait(Delay::Handover),
-        Outcome::NeedsCoordinator | Outcome::NotExecuted | Outcome::Waited => Step::Route,
+        Outcome::Declined(_) | Outcome::NotExecuted | Outcome::Waited => Step::Route,
     }
 }

@@ -50,7 +50,7 @@ use basalt_session::{
     Admission, Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion,
     CommitBarrier, Credentials, DatabaseRequest, Engine, FastPathResult, Interrupt,
     LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall, ReplicationClient,
-    Role, SessionContext, SessionDatabase, StatementEngine, Transaction,
+    Role, SessionContext, SessionDatabase, StatementEngine, Transaction, Undo,
 };
 use basalt_types::SqlType;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
@@ -713,7 +713,7 @@ fn try_execute_on_leader(
         }
     };
     let needs_other_path =
-        |error: &SqlError| error.is_bucket_not_owned() || oversized::is_due_after(call, error);
+        |error: &SqlError| error.is_for_coordinator() || oversized::is_due_after(call, error);
     if local_result.0.as_ref().is_err_and(needs_other_path) {
         rows.restart();
         return FastPathResult::MustWait;
@@ -735,16 +735,16 @@ async fn execute_any_size(
     let plan = match plan {
         Some(plan) => plan,
         None => {
-            let channel_actions = &call.context.channels.statement_actions;
-            let earlier_actions = channel_actions.borrow().count();
+            let mark = call.prepared.may_be_oversized().then(|| call.context.mark());
             let outcome = execute(instance, call, None, rows).await;
-            if !outcome.result.as_ref().is_err_and(|error| oversized::is_due_after(call, error)) {
+            let is_due = |error: &SqlError| oversized::is_due_after(call, error);
+            let Some(mark) = mark.filter(|_| outcome.result.as_ref().is_err_and(is_due)) else {
                 return outcome;
-            }
+            };
             let Some(plan) = boxed(|| oversized::plan(instance, call)).await else {
                 return outcome;
             };
-            channel_actions.borrow_mut().truncate(earlier_actions);
+            call.context.roll_back(&mark, Undo::Attempt);
             boxed(|| oversized::undo_attempt(instance, call)).await;
             plan
         }

@@ -4,25 +4,24 @@
 //! routed it. Its first remote attempt is therefore only a request and a response. If that does not
 //! end the statement, the general path continues as if it had made the attempt.
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
-use basalt_exec::{CommandTag, RowSink};
+use basalt_base::{GroupId, SqlResult};
+use basalt_exec::RowSink;
 use basalt_runtime::Mono;
 use basalt_session::{Call, CommandCompletion, Outcome};
 
-use super::dispatch::Outcome::RowsLost;
+use super::dispatch;
 use super::route_feedback::{check_forwarding, record_remote_statement};
-use super::steps::{FirstAttempt, outcome_without_rows};
+use super::steps::{FirstAttempt, complete};
 use crate::follower::routing::follower_policy;
-use crate::message::{RequestKind, ResponseKind};
-use crate::query::forward::{self, guest_row::is_plain_lookup};
+use crate::message::{RequestKind, StatementOutput};
 use crate::query::route::Route;
 use crate::query::statement::side_effects::SideEffects;
+use crate::remote::guest_row::is_plain_lookup;
+use crate::remote::sender::{Attempt, RemoteCall};
 use crate::rpc::client::PendingCall;
 use crate::rpc::row_codec::RowEncoding;
-use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{boxed, unless_interrupted};
 
 /// Returns whether the general path would begin `call`, which is routed to `group`, as [`read`]
@@ -51,56 +50,46 @@ pub(super) async fn read(
         let env = &instance.borrow().env;
         (env.now.mono, env.now.mono + env.config.times.leader_wait_timeout.min(KEEPALIVE_TIMEOUT))
     };
-    let (encoding, pending) = match send(instance, call, group, silent_until, rows) {
-        Ok(sent) => sent,
-        Err(error) => return conclude(instance, call, group, began, Err(error)),
-    };
-    let next = match unless_interrupted(call.interrupt, pending).await {
-        Some(RpcOutcome::Response(ResponseKind::Rows { count, rows: found, report, .. })) => {
-            instance.borrow_mut().observe_report(group, report);
-            match read_result(instance, found, encoding, call.interrupt, rows).await {
-                Ok(()) => return conclude(instance, call, group, began, Ok(count)),
-                Err(SqlError { state: SqlState::SerializationFailure, .. }) => Ok(RowsLost(group)),
-                Err(error) => Err(error),
-            }
+    let remote = RemoteCall { instance, call, effects: &SideEffects::default(), group };
+    let result = match attempt(remote, silent_until, rows).await {
+        Ok(Ok(output)) => Ok(complete(call, group, output)),
+        Ok(Err(miss)) => {
+            let outcome = dispatch::Outcome::of(group, miss);
+            return boxed(|| resume(FirstAttempt { began, silent_until, outcome }, rows)).await;
         }
-        response => {
-            outcome_without_rows(instance, call, &SideEffects::default(), group, false, response)
-        }
+        Err(error) => Err(error),
     };
-    rows.restart();
-    match next {
-        Ok(outcome) => boxed(|| resume(FirstAttempt { began, silent_until, outcome }, rows)).await,
-        Err(error) => conclude(instance, call, group, began, Err(error)),
+    conclude(instance, call, group, began, result)
+}
+
+/// Does what [`RemoteCall::execute`] does for a statement that neither streams nor commits. The
+/// leader must respond or send a keepalive by `deadline`.
+#[inline]
+async fn attempt(
+    remote: RemoteCall<'_>,
+    deadline: Mono,
+    rows: &mut dyn RowSink,
+) -> Attempt<StatementOutput> {
+    let RemoteCall { instance, call, group, .. } = remote;
+    let request = remote.request(None, rows)?;
+    let encoding = RowEncoding::of(&request.executions[0], call.prepared);
+    let pending = PendingCall::to_leader(instance, group, RequestKind::Execute(request), deadline);
+    match remote.reply(unless_interrupted(call.interrupt, pending).await, encoding, false)? {
+        Ok(reply) => remote.accept(reply, rows).await,
+        Err(miss) => Ok(Err(miss)),
     }
 }
 
-/// Sends `call` to the leader of `group`, which must respond or send a keepalive by `deadline`.
-#[inline]
-fn send<'a>(
-    instance: &'a InstanceHandle,
-    call: &Call<'_>,
-    group: GroupId,
-    deadline: Mono,
-    rows: &dyn RowSink,
-) -> SqlResult<(RowEncoding, PendingCall<'a>)> {
-    let request = forward::request(instance, group, call, &SideEffects::default(), rows)?;
-    let encoding = RowEncoding::of(&request, call.prepared);
-    Ok((encoding, PendingCall::to_leader(instance, group, RequestKind::Execute(request), deadline)))
-}
-
-/// Records a read that has ended with this `result`, which is its number of rows.
+/// Records a read that has ended with this `result`.
 fn conclude(
     instance: &InstanceHandle,
     call: &Call<'_>,
     group: GroupId,
     began: Mono,
-    result: SqlResult<u64>,
+    result: SqlResult<CommandCompletion>,
 ) -> Outcome {
     let State { env, replicas, .. } = &mut *instance.borrow_mut();
-    let done =
-        |rows| CommandCompletion { tag: CommandTag::Select(rows).into(), notices: Vec::new() };
-    let mut outcome = Outcome { result: result.map(done), barrier: None };
+    let mut outcome = Outcome { result, barrier: None };
     env.collector.record_statement(env.now.mono, began, None, false);
     record_remote_statement(env, replicas, call, Route::One(group), &mut outcome);
     outcome

@@ -2,10 +2,9 @@
 
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::pin::pin;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
@@ -13,34 +12,27 @@ use basalt_session::runner::reads_session_views;
 use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
 
 use super::dispatch::Outcome::{
-    BucketMoving, Deposed, FollowersDeclined, NeedsCoordinator, NoResponse, NotExecuted, NotLeader,
-    Routed, RowsLost, Waited,
+    BucketMoving, Declined, Deposed, FollowersDeclined, Routed, Waited,
 };
-use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
+use super::dispatch::{self, Attempts, Delay, Placement, Step, next_step};
 use super::route_feedback::check_forwarding;
 use crate::ddl;
 use crate::deadline::LeaderDeadline;
-use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
-use crate::message::{ForwardedRequest, RequestKind, ResponseKind, format3};
+use crate::message::Reason::NeedsCoordinator;
+use crate::message::StatementOutput;
 use crate::query::distributed::coordinator;
-use crate::query::forward::forwarded_rows::Inbox;
+use crate::query::local;
 use crate::query::local::attempt::StatementResult;
 use crate::query::route::Route;
 use crate::query::sequences::remote_sequences::check_sequence_unchanged;
 use crate::query::sequences::sequence_prefetch;
 use crate::query::statement::Statement;
-use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
-use crate::query::{forward, local};
+use crate::remote::sender::{Recipient, RemoteCall};
 use crate::replicas::Replicas;
-use crate::rpc::client::PendingCall;
-use crate::rpc::row_codec::RowEncoding;
-use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::commit::forwarded_write;
 use crate::txn::commit::local_commit::commit_barrier_at;
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::reads::read_age;
@@ -135,13 +127,15 @@ pub(super) async fn run(
     let timeout = instance.borrow().env.config.times.leader_wait_timeout;
     let now = instance.borrow().env.now.mono;
     let began = first.map_or(now, |first| first.began);
+    let commits = !access.relations.writes.is_empty() && call.context.transaction.is_none();
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
         is_unforwardable: access.effects.has_lasting_effects
             || access.effects.reads_connection
             || reads_session_views(call.prepared)
-            || access.is_internal,
-        commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
+            || access.is_internal
+            || commits && converts_rows(call),
+        commits,
         now: began,
         deadline: LeaderDeadline::new(began, timeout),
         ..Attempts::default()
@@ -162,9 +156,10 @@ pub(super) async fn run(
             Step::Point | Step::Local => boxed(|| dispatcher.run_locally(rows)).await?,
             Step::Forward(group) => dispatcher.forward(group, rows).await?,
             Step::Distribute => dispatcher.distribute(rows).await?,
-            Step::Wait(delay) => boxed(|| dispatcher.wait(delay)).await?,
-            Step::Fail(Failure::NoLeader(group)) => return Err(no_leader(group)),
-            Step::Fail(Failure::OutcomeUnknown) => return Err(outcome_unknown()),
+            Step::Wait(delay) => Continue(
+                boxed(|| wait(instance, call.interrupt, &dispatcher.attempts, delay)).await,
+            ),
+            Step::Fail(failure) => return Err(failure.error()),
         };
         let outcome = match progress {
             Break(result) => return Ok(result),
@@ -230,7 +225,7 @@ impl<'a> Dispatcher<'a> {
                 self.route.set(Some(Route::One(target.group)));
                 Break(ExecutionResult::remote(result, self.statement.side_effects))
             }
-            FollowerOutcome::Distributed => Continue(NeedsCoordinator),
+            FollowerOutcome::Distributed => Continue(Declined(NeedsCoordinator)),
             FollowerOutcome::Declined { has_waited } => {
                 if has_waited {
                     self.attempts.deadline.restart(self.instance.borrow().env.now.mono);
@@ -246,7 +241,7 @@ impl<'a> Dispatcher<'a> {
         let outcome =
             match local::run(self.instance, self.statement, self.call.interrupt, rows).await {
                 None => Deposed(group),
-                Some((Err(error), _)) if error.is_bucket_not_owned() => NeedsCoordinator,
+                Some((Err(error), _)) if error.is_for_coordinator() => Declined(NeedsCoordinator),
                 Some(result) => {
                     self.route.set(None);
                     let barrier = {
@@ -270,10 +265,7 @@ impl<'a> Dispatcher<'a> {
         self.publish_local_reads();
         let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;
         let now = instance.borrow().env.now.mono;
-        // A delegated statement does not wait for a bucket, because it raises the same error if it
-        // needs its session. It returns there in both cases.
         if let Err(error) = &result
-            && !(call.context.is_remote && error.is_bucket_not_owned())
             && self.reroutes.allows_within(error, now, self.timeout)
         {
             rows.restart();
@@ -282,165 +274,74 @@ impl<'a> Dispatcher<'a> {
         Ok(Break(ExecutionResult::remote(result, statement.side_effects)))
     }
 
-    /// Returns the request for the leader of `group`, which the caller must then send.
-    #[inline]
-    fn request(&self, group: GroupId, rows: &dyn RowSink) -> SqlResult<ForwardedRequest> {
-        let Dispatcher { instance, call, statement, .. } = *self;
-        let request = forward::request(instance, group, call, statement.side_effects, rows)?;
-        // Even a statement that fails can leave row locks on the leader.
-        if let Some(transaction) = &call.context.transaction {
-            transaction.record_request(group);
-        }
-        Ok(request)
-    }
-
-    /// Sends the statement, which commits nothing, to the leader of `group`. Returns the inbox for
-    /// its first `rows`, and the call.
-    fn send(
-        &mut self,
-        group: GroupId,
-        rows: &dyn RowSink,
-    ) -> SqlResult<(Inbox<'a>, PendingCall<'a>)> {
-        let Dispatcher { instance, statement, .. } = *self;
-        let mut request = self.request(group, rows)?;
+    /// Returns the time by which the leader must respond to a request that commits nothing, or send
+    /// a keepalive.
+    fn response_deadline(&mut self) -> Mono {
         // A lost message must leave time for a retry. The retry itself may take until the
         // deadline, in case the leader or the network is merely slow.
         let timeout =
             if self.attempts.has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
-        let deadline = self.attempts.deadline.at().min(instance.borrow().env.now.mono + timeout);
-        self.attempts.silent_until = deadline;
-        let inbox = Inbox::new(instance, statement, &mut request, rows);
-        let request = RequestKind::Execute(request);
-        Ok((inbox, PendingCall::to_leader(instance, group, request, deadline)))
+        let now = self.instance.borrow().env.now.mono;
+        self.attempts.silent_until = self.attempts.deadline.at().min(now + timeout);
+        self.attempts.silent_until
     }
 
     async fn forward(&mut self, group: GroupId, rows: &mut dyn RowSink) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
-        let commits = self.attempts.commits;
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
-        let encoding;
-        let mut response = if commits {
-            let request = self.request(group, rows)?;
-            encoding = RowEncoding::of(&request, call.prepared);
-            let (request, deadline) = (RequestKind::Execute(request), self.attempts.deadline.at());
-            boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
-                .await
+        let remote = RemoteCall { instance, call, effects: statement.side_effects, group };
+        let request = remote.request(None, rows)?;
+        let recipient = if self.attempts.commits {
+            Recipient::CommittingLeader(self.attempts.deadline.at())
         } else {
-            let (inbox, pending) = self.send(group, rows)?;
-            encoding = inbox.encoding;
-            let pending = pin!(unless_interrupted(call.interrupt, pending));
-            match inbox.receive_until(pending, call.interrupt, rows).await {
-                Ok(response) => response,
-                Err(error) if error.state == SqlState::SerializationFailure => {
-                    rows.restart();
-                    return Ok(Continue(RowsLost(group)));
+            Recipient::Leader(self.response_deadline())
+        };
+        let transaction = call.context.transaction.as_deref();
+        // Even a statement that fails can leave row locks on the leader.
+        if let Some(transaction) = transaction {
+            transaction.record_request(group);
+        }
+        match remote.execute(request, recipient, rows).await {
+            Ok(Ok(output)) => {
+                let result = Ok(complete(call, group, output));
+                Ok(Break(ExecutionResult::Remote(Outcome { result, barrier: None })))
+            }
+            Ok(Err(miss)) => Ok(Continue(dispatch::Outcome::of(group, miss))),
+            Err(error) => {
+                // The statement planned successfully here, so such an error counts as a read.
+                if let Some(transaction) = transaction.filter(|_| error.state.is_data_error()) {
+                    transaction.record_response(group);
                 }
-                Err(error) => return Err(error),
-            }
-        };
-        if let Some(RpcOutcome::Response(response @ ResponseKind::Rows { .. })) = &mut response {
-            return self.receive_rows(group, response, encoding, rows).await;
-        }
-        rows.restart();
-        outcome_without_rows(instance, call, statement.side_effects, group, commits, response)
-            .map(Continue)
-    }
-
-    async fn receive_rows(
-        &self,
-        group: GroupId,
-        response: &mut ResponseKind,
-        encoding: RowEncoding,
-        rows: &mut dyn RowSink,
-    ) -> Progress {
-        let Dispatcher { instance, call, statement, .. } = *self;
-        let ResponseKind::Rows { rows: result, details, report, .. } = response else {
-            return Err(SqlError::internal("unexpected response type"));
-        };
-        instance.borrow_mut().observe_report(group, *report);
-        // Repeat the statement's changes to its session first, because they can affect the format
-        // of its rows.
-        let applied = match details {
-            Some(details) if !details.changes.is_empty() => {
-                let state = instance.borrow();
-                details.changes.apply(&CallContext::new(CallMode::FastPath(&state), statement))
-            }
-            _ => Ok(()),
-        };
-        // A cancellation comes too late for a write that has committed.
-        let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
-        let result = std::mem::take(result);
-        let delivered = applied.and(read_result(instance, result, encoding, interrupt, rows).await);
-        if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure) {
-            rows.restart();
-            return Ok(Continue(RowsLost(group)));
-        }
-        let result = process_response(call, statement.side_effects, group, response, delivered);
-        Ok(Break(ExecutionResult::Remote(Outcome { result, barrier: None })))
-    }
-
-    async fn wait(&self, delay: Delay) -> Progress {
-        match delay {
-            Delay::Handover => wait::pause(self.instance).await,
-            Delay::Leader(group) => {
-                let pause = wait::pause_for_leader(
-                    self.instance,
-                    group,
-                    wait::RETRY_DELAY,
-                    self.attempts.deadline.at(),
-                );
-                unless_interrupted(self.call.interrupt, pause).await;
+                Err(error)
             }
         }
-        Ok(Continue(Waited))
     }
 }
 
-/// Returns the reason for another step after a `response` of `group` that has no rows, or the
-/// statement's error. `None` stands for an interrupted wait. See [`Attempts::commits`].
-pub(super) fn outcome_without_rows(
+/// Carries out [`Step::Wait`] for a statement that has made these `attempts`.
+pub async fn wait(
     instance: &InstanceHandle,
-    call: &Call<'_>,
-    effects: &SideEffects,
-    group: GroupId,
-    commits: bool,
-    response: Option<RpcOutcome>,
-) -> SqlResult<dispatch::Outcome> {
-    let Some(response) = response else {
-        // The request was already sent, so a write may have been executed despite the interrupt.
-        return Err(call
-            .interrupt
-            .check()
-            .err()
-            .filter(|_| !commits)
-            .unwrap_or_else(outcome_unknown));
-    };
-    let error = match response {
-        RpcOutcome::Response(ResponseKind::Failed(error)) => error,
-        RpcOutcome::Response(ResponseKind::FailedWithSequences(error, sequences)) => {
-            *effects.change_sequences(call.context) = sequences;
-            error
+    interrupt: &Interrupt,
+    attempts: &Attempts,
+    delay: Delay,
+) -> dispatch::Outcome {
+    match delay {
+        Delay::Handover => wait::pause(instance).await,
+        Delay::Leader(group) => {
+            let deadline = attempts.deadline.at();
+            let pause = wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
+            unless_interrupted(interrupt, pause).await;
         }
-        RpcOutcome::Response(ResponseKind::LogPosition { .. }) => return Ok(NotExecuted),
-        RpcOutcome::Unknown => return Ok(NoResponse(group)),
-        _ => return Ok(NotLeader(group)),
-    };
-    let format = instance.borrow().replicas.cluster_format();
-    if error.is_bucket_not_owned() || format3::is_planned_differently(&error, format) {
-        return Ok(NeedsCoordinator);
     }
-    if error.state == SqlState::QueryCanceled {
-        call.interrupt.check()?;
-    }
-    // The statement planned successfully here, so the error depends on rows and counts as a read.
-    if let Some(transaction) = &call.context.transaction
-        && error.state.is_data_error()
-    {
-        transaction.record_response(group);
-    }
-    Err(error)
+    Waited
+}
+
+/// Returns whether the rows of `call` must be converted to its client's encoding. Only its session
+/// can do that, and a failure to do so must prevent a commit.
+pub fn converts_rows(call: &Call<'_>) -> bool {
+    call.prepared.columns.is_some() && call.context.settings.borrow().client_encoding().converts()
 }
 
 /// Returns the barrier for the reply to a local statement. Call it before any further wait, because
@@ -458,44 +359,23 @@ pub(super) fn barrier_for(
     Some(commit_barrier_at(replicas, txn, index, reason))
 }
 
-/// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's
-/// progress, unless the rows could not be `delivered`.
-///
-/// # Errors
-/// `08007` if an autocommit write was executed but its result rows cannot be delivered.
-fn process_response(
+/// Records in the transaction of `call` that it has run on the leader of `group` with `output`, and
+/// returns its completion.
+pub(super) fn complete(
     call: &Call<'_>,
-    effects: &SideEffects,
     group: GroupId,
-    response: &mut ResponseKind,
-    delivered: SqlResult<()>,
-) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, report, details, .. } = response else {
-        return Err(SqlError::internal("unexpected response type"));
-    };
-    let (tag, count, report, mut notices) = (*tag, *count, *report, Vec::new());
-    if let Some(details) = details.take() {
-        notices = as_notices(details.warnings);
-        if let Some(sequences) = details.sequences {
-            *effects.change_sequences(call.context) = sequences;
-        }
-    }
-    let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
-        Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices }),
-        None => Err(SqlError::internal("unknown command tag in response")),
-    });
-    let writes = !call.prepared.access.relations.writes.is_empty();
-    let Some(transaction) = &call.context.transaction else {
-        return if writes { done.map_err(|_| outcome_unknown()) } else { done };
-    };
-    if done.is_ok() {
-        transaction.advance(group, writes, report);
+    output: StatementOutput,
+) -> CommandCompletion {
+    let tag = Tag::from(output.tag);
+    if let Some(transaction) = &call.context.transaction {
+        let writes = !call.prepared.access.relations.writes.is_empty();
+        transaction.advance(group, writes, output.report);
         if writes {
-            let rows = usize::try_from(count).unwrap_or(usize::MAX);
+            let rows = usize::try_from(tag.rows.unwrap_or(0)).unwrap_or(usize::MAX);
             transaction.count_written(rows, call.bytes());
         }
     }
-    done
+    CommandCompletion { tag, notices: output.notices }
 }
 
 pub(super) fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {

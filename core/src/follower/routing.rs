@@ -11,6 +11,7 @@
 //! A statement that a follower fails to serve moves on to the next one, and finally to the leader.
 //! The exception is a transaction with an exclusive snapshot, which then fails with `40001`.
 
+use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId};
@@ -27,21 +28,16 @@ use super::message::QuerySnapshot;
 use super::state::FollowerState;
 use super::state::selection::nearest_replicas;
 use crate::env::Env;
-use crate::message::{RequestKind, ResponseKind, format3};
-use crate::query::forward;
-use crate::query::forward::forwarded_rows::Inbox;
+use crate::message::Reason;
 use crate::query::local::on_follower;
 use crate::query::local::on_follower::is_snapshot_query;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
-use crate::query::statement::call_context::{CallContext, CallMode};
+use crate::remote::sender::{Miss, Recipient, RemoteCall};
 use crate::replicas::Replicas;
-use crate::rpc::client::call_follower;
-use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::transport::state::RpcState;
 use crate::txn::reads::ring_reads::reads_ring_only;
-use crate::wait::unless_interrupted;
 
 /// A follower on which to run a statement.
 #[derive(Clone, Copy)]
@@ -319,7 +315,7 @@ impl<'a> FollowerRouter<'a> {
                     let state = &mut *self.instance.borrow_mut();
                     state.followers.suspect(&mut state.env, target.follower);
                 }
-                Some(Err(error)) if error.is_bucket_not_owned() => {
+                Some(Err(error)) if error.is_for_coordinator() => {
                     rows.restart();
                     return FollowerOutcome::Distributed;
                 }
@@ -386,7 +382,7 @@ impl<'a> FollowerRouter<'a> {
             return Err(follower_lost());
         };
         match result {
-            Err(error) if error.is_bucket_not_owned() => Err(rows_moved()),
+            Err(error) if error.is_for_coordinator() => Err(rows_moved()),
             result => self.finish(target, result),
         }
     }
@@ -426,42 +422,20 @@ impl<'a> FollowerRouter<'a> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;
         statement.side_effects.roll_back(instance, call.context).await?;
-        let mut request = forward::request(instance, group, call, statement.side_effects, rows)?;
-        request.statement_mut().follower = Some(snapshot);
-        let inbox = Inbox::new(instance, statement, &mut request, rows);
-        let pending = call_follower(instance, follower, group, RequestKind::Execute(request));
-        let pending = std::pin::pin!(unless_interrupted(call.interrupt, pending));
-        let response = inbox.receive_until(pending, call.interrupt, rows).await?;
-        call.interrupt.check()?;
-        let format = instance.borrow().replicas.cluster_format();
-        match response.flatten() {
-            None => Ok(None),
-            Some(ResponseKind::Failed(error))
-                if format3::is_planned_differently(&error, format) =>
-            {
-                Ok(None)
-            }
-            Some(ResponseKind::Failed(error)) => Err(error),
-            Some(ResponseKind::Rows { tag, count, rows: found, details, .. }) => {
-                match read_result(instance, found, inbox.encoding, call.interrupt, rows).await {
-                    // The follower has failed while it streamed the rows.
-                    Err(error) if error.state == SqlState::SerializationFailure => {
-                        rows.restart();
-                        return Ok(None);
-                    }
-                    delivered => delivered?,
+        let remote = RemoteCall { instance, call, effects: statement.side_effects, group };
+        let mut request = remote.request(None, rows)?;
+        Arc::make_mut(&mut request).follower = Some(snapshot);
+        match remote.execute(request, Recipient::Follower(follower), rows).await? {
+            Ok(output) => {
+                for notice in output.notices {
+                    statement.side_effects.current().warnings.push(notice.message);
                 }
-                if let Some(details) = details {
-                    let state = instance.borrow();
-                    details
-                        .changes
-                        .apply(&CallContext::new(CallMode::FastPath(&state), statement))?;
-                    statement.side_effects.current().warnings.extend(details.warnings);
-                }
-                let unknown = || SqlError::internal("unknown command tag in response");
-                CommandTag::from_wire(tag, count).ok_or_else(unknown).map(Some)
+                Ok(Some(output.tag))
             }
-            Some(_) => Err(SqlError::internal("unexpected response type")),
+            Err(Miss::Declined(Reason::NeedsCoordinator | Reason::NeedsSession)) => {
+                Err(SqlError::needs_coordinator())
+            }
+            Err(_) => call.interrupt.check().map(|()| None),
         }
     }
 }

@@ -15,19 +15,19 @@
 
 pub mod cancel_request;
 pub(crate) mod charged_session;
-pub(crate) mod format3;
-pub mod forwarded;
+pub mod execute;
+pub mod executed;
+pub mod format4;
 pub mod request;
 pub mod stream;
 
 pub use self::cancel_request::{Signal, SignalOutcome};
-pub use self::forwarded::{
-    BatchExecution, BatchPrepare, ExecutionMode, ForwardedBatch, ForwardedRequest,
-    ForwardedStatement, Parameters, StatementTemplate,
+pub use self::execute::{
+    Execute, Execution, ForwardedSession, ForwardedStatement, Parameters, Prepare, ShortList,
+    StatementTemplate, UserCode, list_of,
 };
-pub use self::request::{
-    BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind, ResultDetails,
-};
+pub use self::executed::{BlockProgress, End, Executed, Reason, StatementOutput, Vote};
+pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{
@@ -38,7 +38,7 @@ pub use crate::txn::message::{
 };
 pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
-use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecError, CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
@@ -52,14 +52,15 @@ pub use crate::cluster_clock::{ClockCorrection, ClockReading};
 const REQUEST: u8 = 4;
 const RESPONSE: u8 = 5;
 
-/// The typical encoded sizes, in bytes, of a statement and of its execution in a batch without their
-/// parameters, of the progress of a transaction, of the ID of a write, and of a response without
-/// its rows.
-const STATEMENT_BYTES: usize = 22;
-const EXECUTION_BYTES: usize = 3;
+/// The typical encoded sizes, in bytes, of a session, of a statement, of its execution without
+/// the parameters, of the progress of a transaction, of the ID of a write, and of the output of an
+/// execution without its rows.
+const SESSION_BYTES: usize = 16;
+const STATEMENT_BYTES: usize = 10;
+const EXECUTION_BYTES: usize = 4;
 const PROGRESS_BYTES: usize = 32;
 const WRITE_ID_BYTES: usize = 20;
-const RESULT_BYTES: usize = 32;
+const OUTPUT_BYTES: usize = 18;
 /// The typical encoded sizes, in bytes, of a request without its fields, of a small
 /// response, and of an [`OutcomeNotice`].
 const REQUEST_BYTES: usize = 24;
@@ -207,9 +208,11 @@ impl Body {
         match self {
             Body::Request(request) => estimated_request_bytes(&request.kind),
             Body::Response(Response { kind, .. }) => match kind {
-                ResponseKind::Rows { rows, details: None, .. } => {
-                    Some(RESULT_BYTES + rows.first.len())
-                }
+                ResponseKind::Executed(executed) => Some(
+                    RESPONSE_BYTES
+                        + executed.outputs.len() * OUTPUT_BYTES
+                        + executed.plain_bytes()?,
+                ),
                 ResponseKind::Payload(payload) => Some(RESPONSE_BYTES + payload.len()),
                 ResponseKind::Done
                 | ResponseKind::Prepared { .. }
@@ -221,11 +224,18 @@ impl Body {
         }
     }
 
-    /// Returns whether this is a statement that asks for its rows in a client's formats.
-    fn names_formats(&self) -> bool {
-        let Body::Request(request) = self else { return false };
-        let first = request.kind.forwarded().and_then(|request| request.statements.first());
-        first.is_some_and(|statement| statement.formats.is_some())
+    /// Returns a format that the encoding needs, if this is a statement or its response.
+    fn statement_format(&self) -> Option<FormatVersion> {
+        match self {
+            Body::Request(request) => match request.kind.forwarded()? {
+                request if !request.is_format4 => Some(execute::SINCE),
+                request => request.executions.first()?.formats.map(|_| format4::FORMAT),
+            },
+            Body::Response(Response { kind: ResponseKind::Executed(_), .. }) => {
+                Some(execute::SINCE)
+            }
+            _ => None,
+        }
     }
 
     /// Writes the tag and the fields of a request or response.
@@ -266,9 +276,7 @@ impl Body {
 fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
     match kind {
         RequestKind::Execute(request) if request.omits_templates => {
-            let statements: Option<usize> =
-                request.statements.iter().map(estimated_statement_bytes).sum();
-            Some(REQUEST_BYTES + statements? + estimated_mode_bytes(&request.mode))
+            estimated_execute_bytes(request)
         }
         RequestKind::Write { request, .. } => {
             Some(WRITE_ID_BYTES + estimated_request_bytes(request)?)
@@ -285,27 +293,20 @@ fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
     }
 }
 
-/// Returns the [estimated size](Body::estimated_bytes) of `statement` without its template.
+/// Returns the [estimated size](Body::estimated_bytes) of `request` without its templates.
 #[inline]
-fn estimated_statement_bytes(statement: &ForwardedStatement) -> Option<usize> {
-    let is_plain = statement.channels.is_empty()
-        && statement.sequences.as_ref().is_none_or(|values| *values == Default::default());
-    let progress = statement.transaction.as_ref().map_or(0, |_| PROGRESS_BYTES);
-    is_plain.then_some(STATEMENT_BYTES + progress + statement.parameters.bytes())
-}
-
-/// Returns the [estimated size](Body::estimated_bytes) of the fields of `mode`.
-#[inline]
-fn estimated_mode_bytes(mode: &ExecutionMode) -> usize {
-    match mode {
-        ExecutionMode::Single => 0,
-        ExecutionMode::Routine { arguments } => arguments.len(),
-        ExecutionMode::Batch(batch) => {
-            let size = |execution: &BatchExecution| EXECUTION_BYTES + execution.parameters.bytes();
-            let executions: usize = batch.executions.iter().map(size).sum();
-            executions + batch.prepare.as_ref().map_or(0, |_| PROGRESS_BYTES)
-        }
+fn estimated_execute_bytes(request: &Execute) -> Option<usize> {
+    let ForwardedSession { channels, sequences, .. } = &request.session;
+    let sequences = sequences.as_ref().map_or(0, |known| known.values().count());
+    let progress =
+        usize::from(request.transaction.is_some()) + usize::from(request.prepare.is_some());
+    let mut bytes = REQUEST_BYTES + SESSION_BYTES + progress * PROGRESS_BYTES;
+    bytes += request.statements.len() * STATEMENT_BYTES + sequences * size_of::<i64>();
+    for Execution { parameters, user_code, .. } in &request.executions {
+        let arguments = user_code.as_ref().map_or(0, |code| code.arguments.len());
+        bytes += EXECUTION_BYTES + parameters.bytes() + arguments;
     }
+    channels.is_empty().then_some(bytes)
 }
 
 impl Msg {
@@ -335,10 +336,10 @@ impl Msg {
 
     fn write(&self, w: &mut Writer) {
         let (body, earlier) = self.items.split_last().expect("a message has a body");
-        // Find out first that a frame of requests needs the newer format, or all of them would be
+        // Find out first that a frame of statements needs a newer format, or all of them would be
         // encoded twice.
-        if self.items.iter().any(Body::names_formats) {
-            w.require(forwarded::FORMATS_SINCE);
+        if let Some(format) = self.items.iter().find_map(Body::statement_format) {
+            w.require(format);
             if w.will_restart() {
                 return;
             }

@@ -1,5 +1,7 @@
 //! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
+use std::sync::Arc;
+
 use crate::ddl::message::{DraftRequest, DraftStatus};
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
@@ -11,15 +13,16 @@ use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
+use basalt_session::Notification;
 use basalt_session::horizon::ReadReport;
-use basalt_session::{Notification, SessionChanges, SessionSequences};
 use basalt_shard::row_locks::RowWait;
 use basalt_shard::txn::receipts::WriteId;
-use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::cancel_request::{Signal, SignalOutcome};
-use super::forwarded::{self, BATCH, ForwardedRequest, ROUTINE, STATEMENT};
+use super::execute::{self, Execute};
+use super::executed::{End, Executed};
+use super::format4::{self, BATCH, ROUTINE, RefusedRequest, STATEMENT};
 use super::stream::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::cold::message::ColdRequest;
@@ -28,6 +31,9 @@ use crate::follower::message::{FollowerRequest, ReadIndex, SnapshotPosition};
 use crate::query::message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
 use crate::verify::message::{VerifyRequest, VerifyResponse};
+
+/// The tag of [`RequestKind::Execute`] and of [`ResponseKind::Executed`].
+const EXECUTE: u8 = 240;
 
 /// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +54,9 @@ pub struct BootId(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// Executes statements of a session on another instance.
-    Execute(ForwardedRequest),
+    Execute(Arc<Execute>),
+    /// A batch or a routine of release 0.3, which is always refused.
+    Format4(Box<RefusedRequest>),
     /// Proposes an encoded ring entry, and responds once it is applied.
     Ring {
         entry: Bytes,
@@ -188,7 +196,7 @@ impl RequestKind {
     /// Returns whether the request is addressed to a follower.
     pub fn is_for_follower(&self) -> bool {
         match self {
-            RequestKind::Execute(request) => request.is_for_follower(),
+            RequestKind::Execute(request) => request.follower.is_some(),
             other => matches!(other, RequestKind::Follower { .. }),
         }
     }
@@ -203,7 +211,7 @@ impl RequestKind {
 
     /// Returns the statements that the request forwards, if any.
     #[inline]
-    pub fn forwarded(&self) -> Option<&ForwardedRequest> {
+    pub fn forwarded(&self) -> Option<&Arc<Execute>> {
         match self {
             RequestKind::Execute(request) => Some(request),
             RequestKind::Write { request, .. } => request.forwarded(),
@@ -213,7 +221,7 @@ impl RequestKind {
 
     /// Returns the result of [`RequestKind::forwarded`] for modification.
     #[inline]
-    pub fn forwarded_mut(&mut self) -> Option<&mut ForwardedRequest> {
+    pub fn forwarded_mut(&mut self) -> Option<&mut Arc<Execute>> {
         match self {
             RequestKind::Execute(request) => Some(request),
             RequestKind::Write { request, .. } => request.forwarded_mut(),
@@ -272,7 +280,17 @@ impl RequestKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            RequestKind::Execute(request) => forwarded::write_request(w, request),
+            RequestKind::Execute(request) if request.is_format4 => {
+                w.u8(STATEMENT);
+                request.group.write(w);
+                format4::write_statement(w, request);
+            }
+            RequestKind::Execute(request) => {
+                w.require(execute::SINCE);
+                w.u8(EXECUTE);
+                Execute::write(request, w);
+            }
+            RequestKind::Format4(request) => request.write(w),
             RequestKind::Ring { entry } => {
                 w.u8(2);
                 w.bytes(entry);
@@ -431,8 +449,13 @@ impl RequestKind {
 
     pub fn read(r: &mut Reader) -> CodecResult<RequestKind> {
         Ok(match r.u8()? {
-            tag @ (STATEMENT | ROUTINE | BATCH) => {
-                RequestKind::Execute(forwarded::read_request(tag, r)?)
+            EXECUTE if r.format() >= execute::SINCE => RequestKind::Execute(Execute::read(r)?),
+            STATEMENT => {
+                let group = Wire::read(r)?;
+                RequestKind::Execute(Arc::new(format4::read_statement(r, group)?))
+            }
+            tag @ (ROUTINE | BATCH) => {
+                RequestKind::Format4(Box::new(RefusedRequest::read(tag, r)?))
             }
             // The entry is copied, so that the log does not keep the receive buffer allocated.
             2 => RequestKind::Ring { entry: Bytes::copy_from_slice(&r.bytes()?) },
@@ -494,7 +517,8 @@ impl RequestKind {
                 // Check the inner tag first, so that a malformed message cannot nest without bound.
                 match r.clone().u8()? {
                     STATEMENT | ROUTINE | 9 => {}
-                    BATCH if r.format() >= FormatVersion(4) => {}
+                    BATCH if r.format() >= format4::FORMAT => {}
+                    EXECUTE if r.format() >= execute::SINCE => {}
                     tag => return r.unknown_tag(tag),
                 }
                 RequestKind::Write { group, id, request: Box::new(Self::read(r)?) }
@@ -523,45 +547,16 @@ pub struct Response {
     pub kind: ResponseKind,
 }
 
-/// The rare parts of a statement's result. They are apart from [`ResponseKind::Rows`], because a
-/// response is moved many times on its way.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResultDetails {
-    /// The column types, which only [format 3](super::format3::result_types) needs.
-    pub types: Vec<SqlType>,
-    pub warnings: Vec<SqlError>,
-    /// The session's updated sequence state, if the statement used sequences.
-    pub sequences: Option<SessionSequences>,
-    /// The notifications and settings that the statement's session must take over.
-    pub changes: SessionChanges,
-}
-
-impl ResultDetails {
-    /// Returns the details in the form that a response has them.
-    #[inline]
-    pub fn unless_empty(self) -> Option<Box<ResultDetails>> {
-        let ResultDetails { types, warnings, sequences, changes } = &self;
-        let is_empty =
-            types.is_empty() && warnings.is_empty() && sequences.is_none() && changes.is_empty();
-        (!is_empty).then(|| Box::new(self))
-    }
-}
-
 /// The result carried by a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseKind {
     /// The leader knows of a newer catalog than a `Commit` names. The transaction is still open,
     /// and must commit in two phases.
     NeedsPrepare,
-    /// A statement's result: the command tag and row count, and the encoded rows.
-    Rows {
-        tag: u8,
-        count: u64,
-        rows: Shipment,
-        report: Option<ReadReport>,
-        /// `None` if all details are empty, as they nearly always are.
-        details: Option<Box<ResultDetails>>,
-    },
+    /// The response to a [`RequestKind::Execute`] whose executions have begun.
+    Executed(Box<Executed>),
+    /// Like `Executed`, for a request in format 4.
+    Format4(Box<format4::Response>),
     /// The index at which a proposed ring entry was applied, or the ring's commit index.
     Applied {
         index: LogIndex,
@@ -576,9 +571,6 @@ pub enum ResponseKind {
     SnapshotPosition(SnapshotPosition),
     Done,
     Failed(SqlError),
-    /// A statement has failed after it changed the session's `currval` and `lastval` state, which a
-    /// failure does not undo. Added in format 4.
-    FailedWithSequences(SqlError, SessionSequences),
     /// The request was not executed and may be retried. Carries the presumed leader, if one is
     /// known.
     NotLeader(Option<InstanceId>),
@@ -597,7 +589,7 @@ pub enum ResponseKind {
     RecoveryFacts(InstanceId, Box<InstanceFacts>),
     /// The outcome of a [`RequestKind::Signal`].
     SignalOutcome(SignalOutcome),
-    /// The encoded result of a routed `CALL` or of a plugin's RPC handler.
+    /// An encoded result, such as that of a plugin's RPC handler.
     Payload(Bytes),
     /// One result per lookup, in request order, and the age of the rows if it is known.
     LookupResults(Vec<LookupResult>, Option<ReadReport>),
@@ -653,6 +645,44 @@ pub enum ResponseKind {
 }
 
 impl ResponseKind {
+    /// Returns the response that carries `executed` to the sender of `request`.
+    #[inline]
+    pub fn to(request: &Execute, executed: Executed) -> ResponseKind {
+        if !request.is_format4 {
+            return ResponseKind::Executed(Box::new(executed));
+        }
+        match format4::Response::from_executed(executed) {
+            Ok(response) => ResponseKind::Format4(Box::new(response)),
+            Err(error) => ResponseKind::Failed(error),
+        }
+    }
+
+    /// Returns the contents of the response to a [`RequestKind::Execute`]. An error of the whole
+    /// request counts as that of its first execution. Any other response is returned unchanged.
+    #[inline]
+    pub fn into_executed(self) -> Result<Box<Executed>, ResponseKind> {
+        match self {
+            ResponseKind::Executed(executed) => Ok(executed),
+            ResponseKind::Format4(response) => Ok(Box::new(response.into_executed())),
+            ResponseKind::Failed(error) => {
+                Ok(Box::new(Executed { end: End::after(error, Vec::new()), ..Executed::default() }))
+            }
+            other => Err(other),
+        }
+    }
+
+    /// Returns the rows of the last statement whose result the response has, if there is one.
+    pub fn last_rows_mut(&mut self) -> Option<&mut Shipment> {
+        match self {
+            ResponseKind::Executed(executed) => Some(&mut executed.outputs.last_mut()?.rows),
+            ResponseKind::Format4(response) => match &mut **response {
+                format4::Response::Rows(result) => Some(&mut result.rows),
+                format4::Response::FailedWithSequences(..) => None,
+            },
+            _ => None,
+        }
+    }
+
     /// Returns the response as a frame, which is logged with a forwarded write.
     pub fn encode(&self) -> Bytes {
         basalt_base::format::frame(|w| self.write(w))
@@ -665,20 +695,14 @@ impl ResponseKind {
 
     pub fn write(&self, w: &mut Writer) {
         match self {
-            ResponseKind::Rows { tag, count, rows, report, details } => {
-                let empty = ResultDetails::default();
-                let ResultDetails { types, warnings, sequences, changes } =
-                    details.as_deref().unwrap_or(&empty);
-                w.u8(1);
-                w.u8(*tag);
-                w.varint(*count);
-                types.write(w);
-                rows.write(w);
-                warnings.write(w);
-                sequences.write(w);
-                changes.write(w);
-                report.write(w);
+            ResponseKind::Executed(executed) => {
+                w.require(execute::SINCE);
+                if !w.will_restart() {
+                    w.u8(EXECUTE);
+                    executed.write(w);
+                }
             }
+            ResponseKind::Format4(response) => response.write(w),
             ResponseKind::Applied { index } => {
                 w.u8(2);
                 w.varint(index.0);
@@ -707,12 +731,6 @@ impl ResponseKind {
             }
             ResponseKind::StillRunning => w.u8(6),
             ResponseKind::NeedsPrepare => w.u8(20),
-            ResponseKind::FailedWithSequences(error, sequences) => {
-                w.require(FormatVersion(4));
-                w.u8(201);
-                error.write(w);
-                sequences.write(w);
-            }
             ResponseKind::MigrationAbandoned => w.u8(77),
             ResponseKind::Draft(status) => {
                 w.u8(40);
@@ -833,17 +851,11 @@ impl ResponseKind {
 
     pub fn read(r: &mut Reader) -> CodecResult<ResponseKind> {
         Ok(match r.u8()? {
-            1 => {
-                let (tag, count, types, rows) =
-                    (r.u8()?, r.varint()?, Wire::read(r)?, Wire::read(r)?);
-                let details = ResultDetails {
-                    types,
-                    warnings: Wire::read(r)?,
-                    sequences: Wire::read(r)?,
-                    changes: Wire::read(r)?,
-                };
-                let (report, details) = (Wire::read(r)?, details.unless_empty());
-                ResponseKind::Rows { tag, count, rows, report, details }
+            EXECUTE if r.format() >= execute::SINCE => ResponseKind::Executed(Executed::read(r)?),
+            tag @ (format4::ROWS | format4::FAILED_WITH_SEQUENCES)
+                if tag == format4::ROWS || r.format() >= format4::FORMAT =>
+            {
+                ResponseKind::Format4(Box::new(format4::Response::read(tag, r)?))
             }
             21 => ResponseKind::BucketsPinned { ring_index: Wire::read(r)?, clock: Wire::read(r)? },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
@@ -854,9 +866,6 @@ impl ResponseKind {
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
             20 => ResponseKind::NeedsPrepare,
-            201 if r.format() >= FormatVersion(4) => {
-                ResponseKind::FailedWithSequences(Wire::read(r)?, Wire::read(r)?)
-            }
             77 => ResponseKind::MigrationAbandoned,
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, SqlState};
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
@@ -47,12 +47,16 @@ const OFFLINE_GRACE: Duration = Duration::from_secs(3);
 /// registers it in the ring.
 ///
 /// # Errors
-/// `57P03` if the ring has no leader, or the error of `interrupt`.
+/// `57P03` if the ring has no leader, the error of `interrupt`, or [`SqlError::needs_session`] for
+/// the copy of a session, whose own instance sends the notifications.
 pub async fn admit_sender(
     instance: &InstanceHandle,
     channels: &Channels,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    if channels.is_remote() {
+        return Err(SqlError::needs_session());
+    }
     let (id, deadline, permit) = {
         let state = &mut *instance.borrow_mut();
         state.notifications.check_predecessor(&state.env, &state.replicas);

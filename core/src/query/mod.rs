@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`point_query`](local::point_query) | this instance is the leader, and the statement reads one row by primary key |
 //! | [`local`] | this instance is the leader of the only replica set involved |
-//! | [`forward`] | another instance is that leader |
+//! | [`remote`](crate::remote) | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
 //! | [`on_follower`](local::on_follower) | this instance is a [follower](crate::follower) that may serve the query |
 //!
@@ -29,7 +29,6 @@
 
 pub mod commit;
 pub mod distributed;
-pub mod forward;
 pub mod functions;
 pub mod local;
 pub(crate) mod message;

@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
 use crate::deadline::LeaderDeadline;
-use crate::message::{Body, RequestKind, ResponseKind, ShardRequest, format3};
+use crate::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
@@ -315,9 +316,11 @@ fn start_request(
         state.rpc.reachability.watch(to, Interest::Active, state.env.now.mono);
         return None;
     }
+    let is_write = kind.write_id().is_some();
     if let Some(request) = kind.forwarded_mut() {
-        request.omits_templates = state.rpc.sent_templates.record_sent(to, request)
-            && !format3::needs_templates(request, state.replicas.cluster_format());
+        assert!(request.is_well_formed(is_write), "a request contradicts itself");
+        let are_known = state.rpc.sent_templates.record_sent(to, request);
+        Arc::make_mut(request).omits_templates = are_known;
     }
     let (request, completion) =
         state.rpc.requests.open(&state.env.spawner, to, group, kind, deadline);

@@ -28,7 +28,7 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef};
 use bytes::Bytes;
 
-use crate::message::ForwardedRequest;
+use crate::message::Execution;
 
 /// The smallest size in bytes at which a block ends. A result below it is never split.
 const BLOCK_BYTES_MIN: usize = 8 << 10;
@@ -41,10 +41,10 @@ pub enum RowEncoding {
 }
 
 impl RowEncoding {
-    /// Returns the encoding of the rows of `request`, which forwards `prepared`.
+    /// Returns the encoding of the rows of an `execution` of `prepared`.
     #[inline]
-    pub fn of(request: &ForwardedRequest, prepared: &Prepared) -> RowEncoding {
-        match request.statements[0].formats {
+    pub fn of(execution: &Execution, prepared: &Prepared) -> RowEncoding {
+        match execution.formats {
             Some(_) => RowEncoding::Messages,
             None => RowEncoding::Values { columns: column_count(prepared) },
         }
@@ -135,6 +135,16 @@ pub struct ResultWriter {
     /// The finished blocks.
     spool: Spool,
     block: Vec<u8>,
+    /// The limit on the rows if they must all stay in `block`.
+    limit: Option<RowLimit>,
+}
+
+/// A limit on the memory that the recipient needs for the rows as values, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct RowLimit {
+    bytes_max: usize,
+    /// The size of the rows so far, besides that of their encoding.
+    overhead: usize,
 }
 
 impl ResultWriter {
@@ -142,7 +152,18 @@ impl ResultWriter {
     /// must be empty too.
     #[inline]
     pub fn new(encoder: RowEncoder, spool: Spool, buffer: Vec<u8>) -> ResultWriter {
-        ResultWriter { encoder, spool, block: buffer }
+        ResultWriter { encoder, spool, block: buffer, limit: None }
+    }
+
+    /// Keeps all rows in one block. A row with which their [size](ResultWriter::value_bytes) would
+    /// exceed `bytes_max` fails with [`SqlError::needs_coordinator`].
+    pub fn limit_to(&mut self, bytes_max: usize) {
+        self.limit = Some(RowLimit { bytes_max, overhead: 0 });
+    }
+
+    /// Returns the approximate size that the rows of a limited writer have as values, in bytes.
+    pub fn value_bytes(&self) -> usize {
+        self.limit.map_or(0, |limit| limit.overhead + self.block.len())
     }
 
     /// Returns a copy of the rows so far as one block, or `None` if they exceed a block or
@@ -167,15 +188,21 @@ impl ResultWriter {
     /// buffer in `buffer` for another writer.
     #[inline]
     pub fn take_small(&mut self, buffer: &mut Vec<u8>) -> Option<Bytes> {
-        let rows = self.copy_rows(BLOCK_BYTES_MIN)?;
+        let rows = self.copy_rows(self.limit.map_or(BLOCK_BYTES_MIN, |limit| limit.bytes_max))?;
         *buffer = std::mem::take(&mut self.block);
         buffer.clear();
+        buffer.shrink_to(2 * BLOCK_BYTES_MIN);
         Some(rows)
     }
 
     /// Moves the current block to the spool if the row that has just been added fills it.
     #[inline]
-    fn end_row(&mut self) -> SqlResult<()> {
+    fn end_row(&mut self, columns: usize) -> SqlResult<()> {
+        if let Some(limit) = &mut self.limit {
+            limit.overhead += size_of::<Vec<Datum>>() + columns * size_of::<Datum>();
+            let fits = limit.overhead + self.block.len() <= limit.bytes_max;
+            return fits.then_some(()).ok_or_else(SqlError::needs_coordinator);
+        }
         if self.block.len() < self.spool.block_bytes().max(BLOCK_BYTES_MIN) {
             return Ok(());
         }
@@ -213,7 +240,7 @@ impl RowSink for ResultWriter {
                 })?;
             }
         }
-        self.end_row()
+        self.end_row(values.len())
     }
 
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
@@ -231,13 +258,16 @@ impl RowSink for ResultWriter {
                 })?;
             }
         }
-        self.end_row()
+        self.end_row(columns.len())
     }
 
     fn restart(&mut self) {
         self.block.clear();
         self.block.shrink_to(2 * BLOCK_BYTES_MIN);
         self.spool.clear();
+        if let Some(limit) = &mut self.limit {
+            limit.overhead = 0;
+        }
     }
 
     fn poll_ready(&mut self) -> Poll<SqlResult<()>> {

@@ -22,15 +22,18 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::{DatabaseId, GroupId, SqlResult, Timestamp};
+use basalt_exec::CommandTag;
 use basalt_exec::RowSink;
 use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_plugin_runtime::PluginState;
 use basalt_routine::Routines;
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Lane, Mono, PeerAddr};
+use basalt_session::Notice;
 use basalt_session::{Call, Outcome};
 use basalt_shard::ShardReplica;
 use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::txn::receipts::{Receipt, WriteId};
 use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
@@ -49,7 +52,7 @@ use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
 use crate::membership::state::MembershipState;
 use crate::memory::state::MemoryState;
-use crate::message::{Body, BootId, Report, RequestKind, ResponseKind};
+use crate::message::{BlockProgress, Body, BootId, Report, RequestKind, ResponseKind, UserCode};
 use crate::monitor::state::MonitorState;
 use crate::notify::state::NotificationDelivery;
 use crate::outbound::state::OutboundRequests;
@@ -82,6 +85,16 @@ pub trait RoutineRunner {
         rows: &'a mut dyn RowSink,
     ) -> Task<'a, Outcome>;
 
+    /// Executes a statement that another instance has delegated, and leaves its notices with its
+    /// session. Also returns the progress of its transaction block, if it has started in one.
+    fn execute_delegated<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        delegated: Delegated<'a>,
+        rows: &'a mut dyn RowSink,
+    ) -> Task<'a, (SqlResult<CommandTag>, Option<Box<BlockProgress>>)>;
+
     /// Converts the encoded `rows` for the schema change `call`, whose `rewrite` calls user code.
     fn convert_rows<'a>(
         &self,
@@ -90,6 +103,17 @@ pub trait RoutineRunner {
         rewrite: &'a mut TableRewrite,
         rows: &'a [Bytes],
     ) -> Task<'a, SqlResult<WriteBlock>>;
+}
+
+/// A function that returns the receipt of a statement with the given command tag and notices.
+pub type ReceiptBuilder<'a> = &'a dyn Fn(CommandTag, &[Notice]) -> Receipt;
+
+/// The parts of a delegated statement besides its plan, its parameters and its session.
+#[derive(Clone, Copy)]
+pub struct Delegated<'a> {
+    pub user_code: &'a UserCode,
+    /// The ID and the receipt of an autocommit statement, or `None` in a transaction block.
+    pub commit: Option<(WriteId, ReceiptBuilder<'a>)>,
 }
 
 /// The server of backups, restores and live copies. Its requests arrive as calls of an SQL

@@ -16,7 +16,7 @@ use basalt_shard::transactions::transaction_lost;
 use super::inflight_requests::Caller;
 use crate::env::Env;
 use crate::errors::outcome_unknown;
-use crate::message::ResponseKind;
+use crate::message::{End, ResponseKind};
 use crate::replicas::Replicas;
 
 /// The meaning of the awaited log entry for a request. It determines the response if that entry is
@@ -80,6 +80,11 @@ impl HeldResponse {
         HeldResponse { response, role, entry }
     }
 
+    /// Replaces the response that is sent if the entry commits.
+    pub fn map(self, change: impl FnOnce(ResponseKind) -> ResponseKind) -> HeldResponse {
+        HeldResponse { response: change(self.response), ..self }
+    }
+
     /// Returns the response if it waits for no entry, and otherwise `self` as the error.
     #[inline]
     pub fn try_release(self) -> Result<ResponseKind, Box<HeldResponse>> {
@@ -94,10 +99,18 @@ impl HeldResponse {
 
     /// Returns the response for this `outcome` of the entry. `None` means that the replica is gone.
     fn after(self, outcome: Option<EntryOutcome>) -> ResponseKind {
-        match outcome {
-            Some(EntryOutcome::Committed) => self.response,
-            outcome => self.role.failure(outcome == Some(EntryOutcome::Overwritten)),
+        let mut response = self.response;
+        if outcome == Some(EntryOutcome::Committed) {
+            return response;
         }
+        if let (EntryRole::FinalVote, ResponseKind::Executed(executed)) = (self.role, &mut response)
+            && let End::Voted { vote, .. } = &mut executed.end
+        {
+            // The vote may have survived, and its sender then needs the results.
+            *vote = None;
+            return response;
+        }
+        self.role.failure(outcome == Some(EntryOutcome::Overwritten))
     }
 
     fn index(&self) -> Option<LogIndex> {

@@ -21,6 +21,7 @@
 //! ends. If the recipient has already responded, it repeats its response.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
@@ -29,7 +30,7 @@ use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 use basalt_shard::txn::receipts::WriteId;
 
 use super::request_table::RequestTable;
-use crate::message::{BootId, ForwardedRequest, Request, RequestKind, Response, ResponseKind};
+use crate::message::{BootId, Execute, Request, RequestKind, Response, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ struct PendingRequest {
     addressee: Addressee,
     /// The statements that were sent without their [templates](super::statement_handles), and
     /// their ID if they are a `Write`.
-    abbreviated: Option<(ForwardedRequest, Option<WriteId>)>,
+    abbreviated: Option<(Arc<Execute>, Option<WriteId>)>,
     /// Whether the caller has asked the recipient to stop the request.
     is_interrupted: bool,
     deadline: Mono,
@@ -272,9 +273,10 @@ impl PendingRequests {
     pub fn with_templates(&mut self, id: u64, from: InstanceId) -> Option<Request> {
         let pending = self.waiting.get_mut(id).filter(|pending| pending.to == from)?;
         let Addressee::Process(boot) = pending.addressee else { return None };
-        let (request, write_id) = pending.abbreviated.take()?;
+        let (mut request, write_id) = pending.abbreviated.take()?;
         let group = request.group;
-        let mut kind = RequestKind::Execute(ForwardedRequest { omits_templates: false, ..request });
+        Arc::make_mut(&mut request).omits_templates = false;
+        let mut kind = RequestKind::Execute(request);
         if let Some(id) = write_id {
             kind = RequestKind::Write { group, id, request: Box::new(kind) };
         }

@@ -27,7 +27,7 @@ use basalt_runtime::sorted_map::SortedMap;
 use basalt_session::SessionContext;
 use basalt_session::settings::Settings;
 
-use crate::message::{ForwardedRequest, ForwardedStatement, StatementTemplate};
+use crate::message::{Execute, ForwardedStatement, StatementTemplate};
 
 /// The size above which a template gets no handle, in bytes.
 pub const TEMPLATE_BYTES_MAX: usize = 16 << 10;
@@ -126,7 +126,7 @@ impl SentTemplates {
 
     /// Records that `request` is being sent to the instance `to`. Returns whether all of its
     /// templates have been sent there before.
-    pub fn record_sent(&mut self, to: InstanceId, request: &ForwardedRequest) -> bool {
+    pub fn record_sent(&mut self, to: InstanceId, request: &Execute) -> bool {
         let mut are_known = true;
         for statement in request.statements.iter() {
             let entry = statement.handle.and_then(|handle| self.entries.get_mut(&handle));
@@ -176,9 +176,9 @@ impl ReceivedTemplates {
     /// Remembers the templates of a `request` from `sender`, and adds those of which it has only
     /// the handle. Returns `false` if such a handle is unknown. A template that is already known
     /// keeps its session and plan.
-    pub fn complete(&mut self, sender: &PeerAddr, request: &mut ForwardedRequest) -> bool {
+    pub fn complete(&mut self, sender: &PeerAddr, request: &mut Arc<Execute>) -> bool {
         for position in 0..request.statements.len() {
-            let ForwardedStatement { handle, template, .. } = &request.statements[position];
+            let ForwardedStatement { handle, template } = &request.statements[position];
             let known = handle.and_then(|handle| self.entries.get(&handle));
             match (known, template) {
                 (Some(known), Some(template)) if Arc::ptr_eq(&known.template, template) => {}
@@ -186,7 +186,7 @@ impl ReceivedTemplates {
                     return false;
                 }
                 (Some(known), _) if known.sender == *sender => {
-                    let statements = Arc::make_mut(&mut request.statements);
+                    let statements = &mut Arc::make_mut(request).statements;
                     statements[position].template = Some(known.template.clone());
                 }
                 (_, Some(template)) => {

@@ -50,7 +50,7 @@ impl Bank {
 }
 
 fn is_payload(body: &Body) -> bool {
-    matches!(body, Body::Response(Response { kind: ResponseKind::Payload(_), .. }))
+    matches!(body, Body::Response(Response { kind: ResponseKind::Executed(_), .. }))
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn a_batch_whose_response_is_lost_is_applied_once() {
         let mut world = cluster(placement);
         world.expect(1, A, &[("insert into t (n) select 0 from generate_series(1, 8)", "0 8")]);
         world.nodes[0].drops_outgoing =
-            |body| matches!(body, Body::Response(Response { kind: ResponseKind::Payload(_), .. }));
+            |body| matches!(body, Body::Response(Response { kind: ResponseKind::Executed(_), .. }));
         world.expect(1, A, &[("begin", "BEGIN")]);
         world.send(1, A, pipeline("update t set n = n + 1 where id = $1", 1..=8, false));
         world.run(Duration::from_millis(100));

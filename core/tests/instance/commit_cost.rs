@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
-use basalt_core::message::{ExecutionMode, OutcomeNotice, ShardRequest};
+use basalt_core::message::{OutcomeNotice, ShardRequest};
 
 const A: ConnId = ConnId(1);
 
@@ -16,15 +16,13 @@ thread_local! {
 fn record(body: &Body) -> bool {
     let Body::Request(Request { kind, .. }) = body else { return false };
     let name = match kind {
-        RequestKind::Write { .. } => match kind.forwarded().map(|request| &request.mode) {
-            Some(ExecutionMode::Batch(_)) => "batch and prepare",
+        RequestKind::Write { .. } => match kind.forwarded() {
+            Some(request) if request.prepare.is_some() => "batch and prepare",
             _ => "execute",
         },
-        RequestKind::Execute(request) => match request.mode {
-            ExecutionMode::Single => "execute",
-            ExecutionMode::Routine { .. } => "call",
-            ExecutionMode::Batch(_) => "batch",
-        },
+        RequestKind::Execute(request) if request.has_user_code() => "call",
+        RequestKind::Execute(request) if request.result_bytes_max.is_some() => "batch",
+        RequestKind::Execute(_) => "execute",
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",

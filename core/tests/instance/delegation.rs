@@ -37,7 +37,7 @@ const SCHEMA: &str = "
       'begin insert into item (kind) values (kind); select count(*) into total from log; end'";
 
 /// Returns two replica sets. Node 0 is not the one that has the home of the client's database.
-fn cluster() -> World {
+pub(super) fn cluster() -> World {
     let mut world = replica_sets(2);
     world.expect(1, A, &[("alter system set default_placement = home", "ALTER")]);
     for name in (0..20).map(|n| format!("tenant_{n}")) {
@@ -84,7 +84,7 @@ fn a_repeated_statement_takes_one_request() {
 }
 
 #[test]
-fn a_statement_that_needs_its_session_runs_there() {
+fn a_statement_runs_again_at_its_session_only_if_it_needs_that() {
     for (kind, check, expected) in [
         ("notify", "select 1", "SELECT 1"),
         ("setting", "show app.last", "set"),
@@ -101,7 +101,13 @@ fn a_statement_that_needs_its_session_runs_there() {
         world.expect(0, A, &[("listen items", "LISTEN"), (&insert("plain"), "<1>")]);
         world.expect(0, A, &[(&insert(kind), "INSERT 0 1")]);
         assert_eq!(world.received(0, A, "itemsnew"), kind == "notify");
-        world.expect(0, A, &[(check, expected), (&insert("plain"), "<4>"), (&insert(kind), "<5>")]);
+        // An execution that the leader has sent back has used a sequence value.
+        let ids = if matches!(kind, "setting" | "local") { ["<3>", "<4>"] } else { ["<4>", "<5>"] };
+        world.expect(
+            0,
+            A,
+            &[(check, expected), (&insert("plain"), ids[0]), (&insert(kind), ids[1])],
+        );
         world.expect(0, A, &[("select '<' || count(*) || '>' from log", "<4>")]);
     }
 }
@@ -309,11 +315,12 @@ fn a_routine_is_sent_to_the_owner_of_the_argument_that_predicts_its_rows() {
 }
 
 #[test]
-fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
+fn a_routed_function_loses_its_route_only_if_it_often_writes_nothing_there() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[(TENANTS, "CREATE PROCEDURE")]);
     let ids = super::distributed::one_account_per_set(&world, 3);
     let (second, third) = (ids[1], ids[2]);
+    let missing = super::distributed::accounts_in(&world, 2).find(|id| *id > 99).unwrap();
     let mut sell = |tenant, other| messages(&mut world, "select sell(0, $1, $2)", &[tenant, other]);
     for tenant in 0..40 {
         sell(tenant, tenant);
@@ -323,9 +330,13 @@ fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
     for _ in 0..9 {
         sell(second, third);
     }
+    assert_eq!(sell(second, second), 2.0);
+    for _ in 0..9 {
+        sell(missing, third);
+    }
     // The two statements now share one request, and the commit takes another.
     assert!(sell(second, second) >= 4.0);
-    world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<104>")]);
+    world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<115>")]);
 }
 
 const LEVELS: [&str; 2] = ["serializable", "read committed"];
@@ -342,7 +353,7 @@ fn cluster_in_block(level: &str) -> World {
 }
 
 /// Returns the name of the database of the client of a [`cluster`].
-fn database_of(world: &World) -> String {
+pub(super) fn database_of(world: &World) -> String {
     world.state(0, |state| {
         let databases = &state.replicas.ring.as_ref().unwrap().state.catalog.databases;
         let names = (0..20).map(|n| format!("tenant_{n}"));
@@ -372,7 +383,7 @@ fn a_statement_of_a_block_takes_one_request() {
 }
 
 #[test]
-fn a_statement_of_a_block_returns_if_it_leaves_state_to_its_session() {
+fn a_statement_of_a_block_leaves_its_state_to_its_session() {
     for (kind, check, expected) in [
         ("notify", "commit", "itemsnew"),
         ("setting", "show app.last", "set"),
@@ -381,7 +392,8 @@ fn a_statement_of_a_block_returns_if_it_leaves_state_to_its_session() {
     ] {
         let mut world = cluster_in_block("serializable");
         world.expect(0, A, &[("listen items", "LISTEN")]);
-        assert_eq!(requests(&mut world, &insert(kind), "<3>")[0], "call");
+        let id = if matches!(kind, "setting" | "local") { "<2>" } else { "<3>" };
+        assert_eq!(requests(&mut world, &insert(kind), id)[0], "call");
         world.expect(0, A, &[(check, expected), (COUNT, "<2>")]);
     }
 }
@@ -391,7 +403,7 @@ fn a_delegated_statement_can_make_a_local_setting_permanent() {
     for level in LEVELS {
         let mut world = cluster_in_block(level);
         world.expect(0, A, &[("set local app.last = 'set'", "SET")]);
-        assert_eq!(requests(&mut world, &insert("setting"), "<3>")[0], "call");
+        assert_eq!(requests(&mut world, &insert("setting"), "<2>"), ["call"]);
         let show = "select '<' || current_setting('app.last') || '>'";
         world.expect(0, A, &[("commit", "COMMIT"), (show, "<set>")]);
     }

@@ -249,7 +249,7 @@ pub(super) fn watch_row_encoding(world: &mut World, at: usize) {
         if let Body::Request(request) = body
             && let Some(forwarded) = request.kind.forwarded()
         {
-            HAS_FORMATS.set(Some(forwarded.statements[0].formats.is_some()));
+            HAS_FORMATS.set(Some(forwarded.executions[0].formats.is_some()));
         }
         false
     };

@@ -104,10 +104,11 @@ fn a_statement_after_a_failed_strict_query_waits_for_no_lock() {
 fn a_group_whose_response_is_lost_is_applied_once() {
     let (mut world, _, call) = cluster();
     world.nodes[1].drops_outgoing =
-        |body| matches!(body, Body::Response(Response { kind: ResponseKind::Payload(_), .. }));
+        |body| matches!(body, Body::Response(Response { kind: ResponseKind::Executed(_), .. }));
     world.query(0, A, &call);
     world.run(Duration::from_millis(100));
     assert!(!world.is_ready(0, A));
+    world.nodes[1].drops_outgoing = |_| false;
     world.run(Duration::from_secs(5));
     assert!(world.received(0, A, "balance 101"), "{:?}", world.response(0, A));
     world.expect(0, A, &[("select from account where balance = 101", "SELECT 3")]);
@@ -153,7 +154,7 @@ fn batches_have_the_results_and_errors_of_single_statements() {
     let mut worlds = [replica_sets(1), replica_sets(3)];
     worlds[1].nodes[0].drops_outgoing = |body| {
         let is_batch = matches!(body, Body::Request(Request { kind: RequestKind::Execute(request), .. })
-                if matches!(request.mode, basalt_core::message::ExecutionMode::Batch(_)));
+                if request.result_bytes_max.is_some());
         BATCHES.set(BATCHES.get() + u32::from(is_batch));
         false
     };

@@ -70,6 +70,7 @@ fn steps_have_their_own_entries_while_the_feed_records_them() {
 #[test]
 fn a_shared_entry_has_the_last_timestamp_of_its_steps_and_does_not_nest() {
     let end = |number, commit: Option<u64>| ShardEntry::End {
+        receipt: None,
         commit: commit.map(Timestamp),
         transaction: TransactionId { instance: InstanceId(3), number },
         others: Vec::new(),

@@ -4,7 +4,7 @@ use basalt_base::format::{FormatRange, FormatVersion};
 
 use super::*;
 use basalt_core::internals::membership::upgrade;
-use basalt_core::message::{ExecutionMode, ResponseKind};
+use basalt_core::message::ResponseKind;
 
 const CONN: ConnId = ConnId(7);
 const OLD: FormatRange = FormatRange::RELEASE;
@@ -318,7 +318,7 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
                 && let Some(Body::Request(request)) = msg.items.last_mut()
                 && let RequestKind::Execute(forwarded) = &mut request.kind
             {
-                let statement = forwarded.statement_mut();
+                let statement = &mut std::sync::Arc::make_mut(forwarded).statements[0];
                 let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());
                 template.sql = format!("{as_planned_by_leader} from t");
                 changed += 1;
@@ -329,112 +329,5 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
         world.deliver_delayed();
         world.run(Duration::from_secs(1));
         assert!(world.received(sender, CONN, "4242"), "{:?}", world.response(sender, CONN));
-    }
-}
-
-/// Release 0.2 lists other definitions for some statements, such as those with a whole row.
-#[test]
-fn sender_coordinates_a_statement_with_other_definitions_until_the_upgrade_is_finalized() {
-    for leader_is_old in [false, true] {
-        let mut world = World::new();
-        for _ in 0..2 {
-            world.add_with(|config| {
-                config.formats.newest = FormatVersion(3);
-                // The table stays in a home on the first replica set.
-                config.parameters.clear();
-            });
-            world.run(Duration::from_secs(1));
-        }
-        world.connect(0, CONN);
-        let setup = "create table t (id int primary key, v int); insert into t values (1, 4242)";
-        world.expect(0, CONN, &[(setup, "INSERT 0 1")]);
-        world.run(Duration::from_secs(5));
-        world.connect(1, CONN);
-        world.nodes[1].delay_requests_to = Some(0);
-        world.query(1, CONN, "select v from t where id = 1");
-        // Every forwarded attempt is refused, as it would be by a leader of the other release.
-        let mut refusals = 0;
-        for _ in 0..50 {
-            world.run(Duration::from_millis(10));
-            for (at, mut event) in std::mem::take(&mut world.delayed) {
-                let mut receiver = at;
-                if let Event::Peer { from, msg } = &mut event
-                    && let Some(Body::Request(request)) = msg.items.last_mut()
-                    && let RequestKind::Execute(forwarded) = &mut request.kind
-                {
-                    refusals += 1;
-                    let template = forwarded.statement_mut().template.as_mut().unwrap();
-                    std::sync::Arc::make_mut(template).definitions.clear();
-                    if leader_is_old {
-                        let kind = ResponseKind::Failed(basalt_base::SqlError::table_changed());
-                        let response = basalt_core::message::Response { id: request.id, kind };
-                        *msg = Msg::new(msg.cluster, Body::Response(response));
-                        (*from, receiver) = (PeerAddr::new("i1:3301"), 1);
-                    }
-                }
-                world.push(receiver, 0, event);
-            }
-        }
-        assert!(world.received(1, CONN, "4242"), "{:?}", world.response(1, CONN));
-        assert_eq!(refusals, 1);
-    }
-}
-
-/// Release 0.2 fails a batch without its templates.
-#[test]
-fn a_batch_has_its_templates_until_the_upgrade_is_finalized() {
-    thread_local!(static OMITS: std::cell::Cell<Option<bool>> = const { std::cell::Cell::new(None) });
-    let mut world = World::new();
-    for _ in 0..2 {
-        world.add_with(|config| config.formats.newest = FormatVersion(3));
-        world.run(Duration::from_secs(1));
-    }
-    (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
-    world.connect(1, CONN);
-    world.expect(1, CONN, &[("create table t (id int primary key, v int)", "CREATE TABLE")]);
-    world.nodes[1].drops_outgoing = |body| {
-        if let Body::Request(Request { kind: RequestKind::Execute(request), .. }) = body
-            && matches!(request.mode, ExecutionMode::Batch(_))
-        {
-            OMITS.set(Some(request.omits_templates));
-        }
-        false
-    };
-    for is_finalized in [false, true] {
-        if is_finalized {
-            finalize(&mut world).unwrap();
-            world.run(Duration::from_secs(1));
-        }
-        for _ in 0..2 {
-            let updates = super::batches::pipeline("update t set v = 1 where id = $1", 0..9, false);
-            world.exchange(1, CONN, updates);
-            assert!(world.received(1, CONN, "UPDATE 0"), "{:?}", world.response(1, CONN));
-        }
-        assert_eq!(OMITS.take(), Some(is_finalized));
-    }
-}
-
-#[test]
-fn a_leader_writes_a_clients_rows_only_after_the_upgrade_from_release_0_2() {
-    let mut world = World::new();
-    for _ in 0..2 {
-        world.add_with(|config| config.formats.newest = FormatVersion(3));
-        world.run(Duration::from_secs(1));
-    }
-    (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
-    world.connect(1, CONN);
-    let create = "create table t (id int primary key, v text default 'one'); \
-        insert into t select generate_series(1, 9)";
-    world.expect(1, CONN, &[(create, "INSERT 0 9")]);
-    super::forwarding::watch_row_encoding(&mut world, 1);
-    for is_finalized in [false, true] {
-        if is_finalized {
-            finalize(&mut world).unwrap();
-            world.run(Duration::from_secs(1));
-        }
-        for id in 1..=9 {
-            world.expect(1, CONN, &[(&format!("select v from t where id = {id}"), "one")]);
-        }
-        assert_eq!(super::forwarding::asked_for_messages(), Some(is_finalized));
     }
 }

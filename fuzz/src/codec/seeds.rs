@@ -17,9 +17,9 @@ use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::expr::Expr;
 use basalt_core::message::stream::{Shipment, StreamRef};
 use basalt_core::message::{
-    Body, Envelope, ExecutionMode, ForwardedRequest, ForwardedStatement, GroupReport, Hello, Join,
+    Body, Envelope, Execute, Executed, Execution, ForwardedStatement, GroupReport, Hello, Join,
     JoinReply, Msg, Parameters, Report, Request, RequestKind, Response, ResponseKind,
-    SnapshotChunk, SnapshotPull, StatementTemplate,
+    SnapshotChunk, SnapshotPull, StatementOutput, StatementTemplate, list_of,
 };
 use basalt_core::runtime::memory::MemoryUse;
 use basalt_core::runtime::{
@@ -109,18 +109,22 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         definitions: vec![CatalogVersion(3)],
         result_types: 7,
     };
-    let statement = ForwardedStatement {
-        handle: Some(4),
-        template: Some(template.into()),
+    let statement = ForwardedStatement { handle: Some(4), template: Some(template.into()) };
+    let execution = Execution {
         random_seed: Some([7; 32]),
         parameters: Parameters::encode(&[SqlType::Int4], &[Datum::Int4(1)]).unwrap_or_default(),
-        backend_pid: 5,
-        transaction: Some(progress),
-        ..ForwardedStatement::default()
+        formats: Some(basalt_core::exec::ColumnFormats(5)),
+        ..Execution::default()
     };
-    let formats = Some(basalt_core::exec::ColumnFormats(5));
-    let [for_client, statement] = [ForwardedStatement { formats, ..statement.clone() }, statement]
-        .map(|one| RequestKind::Execute(ForwardedRequest::new(group, one, ExecutionMode::Single)));
+    let execute = Execute {
+        group,
+        transaction: Some(progress),
+        statements: list_of(statement),
+        executions: list_of(execution),
+        ..Execute::default()
+    };
+    let [for_client, statement] = [execute.clone(), Execute { is_format4: true, ..execute }]
+        .map(|request| RequestKind::Execute(request.into()));
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };
     let accepted = JoinReply::Accepted {
         uuid: Default::default(),
@@ -172,17 +176,15 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("failed", response(ResponseKind::Failed(error.clone()))),
         (
             "rows",
-            response(ResponseKind::Rows {
-                report: None,
-                tag: 1,
-                count: 1,
-                rows,
-                details: Some(Box::new(basalt_core::message::ResultDetails {
-                    types: vec![SqlType::Int4],
-                    warnings: vec![error.clone()],
-                    ..Default::default()
-                })),
-            }),
+            response(ResponseKind::Executed(Box::new(Executed {
+                outputs: list_of(StatementOutput {
+                    tag: basalt_core::exec::CommandTag::Select(1),
+                    rows,
+                    notices: vec![basalt_core::session::Notice::warning(error.clone())],
+                    report: None,
+                }),
+                ..Executed::default()
+            }))),
         ),
         ("not-leader", response(ResponseKind::NotLeader(Some(id)))),
         ("snapshot-pull", Body::SnapshotPull(SnapshotPull { group, index, chunk: 1, count: 8 })),

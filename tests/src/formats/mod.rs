@@ -66,11 +66,6 @@ const CODECS: &[Codec] = &[
     Codec { name: "message", round_trip: round_trip_message },
     Codec { name: "fragment", round_trip: decode_fragment },
     // The frames above contain these as plain bytes.
-    framed::<payloads::BatchResponse>("batch-response"),
-    framed::<payloads::VotedShare>("batch-vote"),
-    framed::<payloads::RoutedResult>("routed-result"),
-    framed::<payloads::BlockRequest>("block-request"),
-    framed::<payloads::BlockResponse>("block-response"),
     framed::<payloads::Survey>("feed-survey"),
     framed::<payloads::BackupCursor>("backup-cursor"),
     framed::<payloads::CopyTask>("copy-task"),
@@ -80,6 +75,10 @@ const CODECS: &[Codec] = &[
     framed::<tasks::Task>("backup-task"),
     framed::<tasks::Outcome>("backup-outcome"),
 ];
+
+/// The payloads that only instances of release 0.3 have exchanged. Later ones never decode them.
+const RETIRED_CODECS: [&str; 5] =
+    ["batch-response", "batch-vote", "routed-result", "block-request", "block-response"];
 
 fn round_trip_message(bytes: Bytes) -> CodecResult<Bytes> {
     let mut encoded = Vec::new();
@@ -145,7 +144,8 @@ fn path(format: FormatVersion, file: &str) -> PathBuf {
 fn released_lines(file: &str) -> Vec<String> {
     let read = |format| std::fs::read_to_string(path(FormatVersion(format), file)).unwrap();
     let text: String = (FormatVersion::BASE.0..=FormatVersion::CURRENT.0).map(read).collect();
-    text.lines().map(str::to_owned).collect()
+    let is_retired = |line: &str| RETIRED_CODECS.contains(&line.split(' ').next().unwrap_or(""));
+    text.lines().filter(|line| !is_retired(line)).map(str::to_owned).collect()
 }
 
 #[test]

@@ -78,6 +78,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "governor",
             "quorum_loss",
             "query",
+            "remote",
             "follower",
             "ddl",
             "verify",

@@ -64,8 +64,7 @@ pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) 
 ///
 /// # Errors
 /// 0A000 or 25001 if it is not, and 42501 in a security-restricted operation. If the statement
-/// needs a session that is on another instance, returns [`SqlError::bucket_not_owned`], which sends
-/// the call back there.
+/// needs a session that is on another instance, returns [`SqlError::needs_session`].
 pub fn check_caller(
     caller: Caller,
     context: &SessionContext,
@@ -103,7 +102,7 @@ pub fn check_caller(
             Err(SqlError::new(SqlState::FeatureNotSupported, message))
         }
         _ if context.is_remote && needs_session_instance(prepared) => {
-            Err(SqlError::bucket_not_owned())
+            Err(SqlError::needs_session())
         }
         // Unlike a routine, a plugin can run statements outside a transaction.
         (Plugin, Plan::Ddl(_, options), _) if options.is_concurrent => Ok(()),
@@ -159,7 +158,7 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
         Plan::Session(SessionStmt::Maintenance(kind, _)) => {
             matches!(kind, Maintenance::Reindex { is_concurrent: false, .. } | Maintenance::Cluster)
         }
-        Plan::Session(SessionStmt::Show { .. }) => false,
+        Plan::Session(SessionStmt::Show { .. } | SessionStmt::Notify { .. }) => false,
         Plan::Session(_) | Plan::Ddl(..) | Plan::Access(_) => true,
         _ => {
             let access = &prepared.access;

@@ -41,12 +41,6 @@ impl Settings {
         self.is_restricted
     }
 
-    /// Treats all current values as if `SET LOCAL` had assigned them, so that any later `SET`
-    /// changes the [`Settings::overrides`], even one that assigns the current value.
-    pub fn make_values_local(&mut self) {
-        self.overrides.after_transaction = Some(Rc::default());
-    }
-
     /// Increments the version, so that the session derives its search path again.
     pub fn mark_changed(&mut self) {
         self.version += 1;

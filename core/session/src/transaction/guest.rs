@@ -25,6 +25,7 @@ impl Transaction {
     }
 
     fn load(&mut self, group: GroupId, progress: &TransactionProgress) {
+        self.is_confined.set(true);
         self.completed_statements.set(progress.completed_statements);
         self.attempt.set(progress.attempt);
         self.void_attempts.set(progress.void_attempts);

@@ -7,6 +7,7 @@
 //!                    210 fill · 211 feed · 212 format, which has no fields
 //!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps ·
 //!                    63 compressed intents · 213 compressed fill
+//!                    since format 5: 22 forwarded end
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -14,6 +15,7 @@
 //! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
 //! forwarded prepare    a [`Receipt`], the fields of a `prepare`
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
+//! forwarded end        the fields of an `end`, a [`Receipt`]
 //! steps     until the end of the entry: length u16, a whole `prepare` or `end` entry
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
@@ -52,6 +54,7 @@ use crate::feed::{FeedChange, WriteHistory};
 
 const FORWARDED: u8 = 20;
 const FORWARDED_PREPARE: u8 = 21;
+const FORWARDED_END: u8 = 22;
 const STAGED_INTENTS: u8 = 60;
 const DEFERRED_WRITES: u8 = 61;
 const STEPS: u8 = 62;
@@ -69,6 +72,8 @@ pub const COMPRESSION_SINCE: FormatVersion = FormatVersion(4);
 pub const STEPS_SINCE: FormatVersion = FormatVersion(4);
 /// The first format in which a [`ShardEntry::Prepare`] can have a receipt.
 pub const PREPARE_RECEIPTS_SINCE: FormatVersion = FormatVersion(4);
+/// The first format in which a [`ShardEntry::End`] can have a receipt.
+pub const END_RECEIPTS_SINCE: FormatVersion = FormatVersion(5);
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
 /// The size in bytes up to which a [`Compressor`] keeps its buffer.
@@ -128,6 +133,8 @@ pub enum ShardEntry {
         transaction: TransactionId,
         others: Vec<GroupId>,
         stamp: Timestamp,
+        /// The result of the delegated statement that this decision commits, if any.
+        receipt: Option<Receipt>,
     },
     /// Consecutive `Prepare` and `End` entries, which take effect in this order at one log index.
     Steps(Vec<ShardEntry>),
@@ -196,6 +203,14 @@ fn read_prepare(r: &mut Reader, receipt: Option<Receipt>) -> CodecResult<ShardEn
     let (transaction, primary) = Wire::read(r)?;
     let (final_vote, writes, history) = (Wire::read(r)?, Wire::read(r)?, read_history(r)?);
     Ok(ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history })
+}
+
+fn read_end(r: &mut Reader, has_receipt: bool) -> CodecResult<ShardEntry> {
+    let commit = r.option(Reader::u64)?.map(Timestamp);
+    let (transaction, others) = Wire::read(r)?;
+    let stamp = Wire::read(r)?;
+    let receipt = if has_receipt { Some(Receipt::read(r)?) } else { None };
+    Ok(ShardEntry::End { commit, transaction, others, stamp, receipt })
 }
 
 /// An encoder of compressed entries. LZ4 needs a zeroed buffer of the input's size, and allocating
@@ -341,12 +356,14 @@ impl ShardEntry {
 
     /// Returns the receipt of an encoded entry, if it has one.
     pub fn receipt(bytes: &Bytes) -> Option<Receipt> {
-        if !matches!(bytes.get(1), Some(&(FORWARDED | FORWARDED_PREPARE))) {
+        if !matches!(bytes.get(1), Some(&(FORWARDED | FORWARDED_PREPARE | FORWARDED_END))) {
             return None;
         }
         let mut r = format::open(bytes.clone(), "shard entry").ok()?;
-        if r.u8().ok()? == FORWARDED {
-            r.u64().ok()?;
+        match r.u8().ok()? {
+            FORWARDED => _ = r.u64().ok()?,
+            FORWARDED_END => _ = read_end(&mut r, false).ok()?,
+            _ => {}
         }
         Receipt::read(&mut r).ok()
     }
@@ -424,7 +441,7 @@ impl ShardEntry {
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
             [1 | FORWARDED | FILL | COMPRESSED_FILL, _] => 2,
-            [4 | 6, 1] => 3,
+            [4 | 6 | FORWARDED_END, 1] => 3,
             [STEPS, _] => return encoded_steps(bytes).filter_map(Self::timestamp).last(),
             _ => return None,
         };
@@ -498,12 +515,22 @@ impl ShardEntry {
                 change.write(&mut w);
                 w.into_bytes()
             }
-            ShardEntry::End { commit, transaction, others, stamp } => {
-                let mut w = write_header(6, 40);
+            ShardEntry::End { commit, transaction, others, stamp, receipt } => {
+                let mut w = match receipt {
+                    None => write_header(6, 40),
+                    Some(_) => {
+                        let mut w = format::begin_format(END_RECEIPTS_SINCE);
+                        w.u8(FORWARDED_END);
+                        w
+                    }
+                };
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 transaction.write(&mut w);
                 others.write(&mut w);
                 stamp.write(&mut w);
+                if let Some(receipt) = receipt {
+                    receipt.write(&mut w);
+                }
                 w.into_bytes()
             }
             ShardEntry::Steps(steps) => {
@@ -569,11 +596,8 @@ impl ShardEntry {
                 let receipt = Receipt::read(&mut r)?;
                 read_prepare(&mut r, Some(receipt))?
             }
-            6 => {
-                let commit = r.option(Reader::u64)?.map(Timestamp);
-                let (transaction, others) = Wire::read(&mut r)?;
-                ShardEntry::End { commit, transaction, others, stamp: Wire::read(&mut r)? }
-            }
+            6 => read_end(&mut r, false)?,
+            FORWARDED_END if r.format() >= END_RECEIPTS_SINCE => read_end(&mut r, true)?,
             STEPS if r.format() >= STEPS_SINCE => ShardEntry::Steps(read_steps(&mut r)?),
             FILL => {
                 let (timestamp, transaction) = Wire::read(&mut r)?;
@@ -719,6 +743,7 @@ mod tests {
             ),
             (
                 ShardEntry::End {
+                    receipt: None,
                     commit,
                     transaction,
                     others: vec![GroupId(2)],

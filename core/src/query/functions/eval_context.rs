@@ -8,7 +8,7 @@ use basalt_expr::hidden_key::tick_of;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::user_function::not_procedural;
 use basalt_expr::{CatalogFunctions, EvalContext};
-use basalt_session::settings::{SESSION_AUTHORIZATION, Settings};
+use basalt_session::settings::{SESSION_AUTHORIZATION, Settings, is_transaction_mode};
 use basalt_types::{Datum, lsn};
 
 use super::bucket_function::bucket_id;
@@ -19,12 +19,13 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 const CLOCK_LEAD_MAX_US: i64 = 10_000;
 
 /// Returns whether `set_config(args)` depends on state that another instance's copy of `settings`
-/// lacks: the user that has logged in, the values that a reset restores, or the reason for a fixed
-/// user.
+/// lacks: the user that has logged in, the values that a reset restores, the reason for a fixed
+/// user, or whether the transaction can still change its modes.
 fn needs_own_session(settings: &Settings, args: &[Datum]) -> bool {
     let [Datum::Text(name), value, _] = args else { return false };
     value.is_null()
         || name.eq_ignore_ascii_case(SESSION_AUTHORIZATION)
+        || is_transaction_mode(name)
         || name.eq_ignore_ascii_case("role") && settings.has_fixed_user()
 }
 
@@ -64,7 +65,7 @@ impl CallContext<'_> {
         }
         match &*function.name {
             "set_config" => self.set_config(function, args),
-            "pg_notify" => self.notify(function, args),
+            "pg_notify" => self.change_session(function, args),
             name => self
                 .call_sequence_function(name, args)
                 .or_else(|| self.call_waiting_function(name, args))
@@ -74,33 +75,19 @@ impl CallContext<'_> {
     }
 
     fn set_config(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
-        self.begin_reversible_call()?;
         let context = self.statement.context;
         if context.is_remote && needs_own_session(&context.settings.borrow(), args) {
-            return Err(SqlError::bucket_not_owned());
+            self.begin_reversible_call()?;
+            return Err(SqlError::needs_session());
         }
-        let mut effects = self.statement.side_effects.current();
-        effects.saved_settings.get_or_insert_with(|| context.settings.borrow().overrides());
-        let value = self.call_session_function(function, args)?;
-        if context.is_remote {
-            effects.session_changes.record_set_config(args);
-        }
-        Ok(value)
+        self.change_session(function, args)
     }
 
-    fn notify(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
+    /// Calls a function whose change of the session a rollback can undo.
+    fn change_session(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.begin_reversible_call()?;
-        let context = self.statement.context;
-        let action_count = || context.channels.statement_actions.borrow().count();
-        let count_before = action_count();
-        let mut effects = self.statement.side_effects.current();
-        effects.saved_action_count.get_or_insert(count_before);
-        let value = self.call_session_function(function, args)?;
-        // A duplicate notification adds no action, and does not count toward the size limit.
-        if context.is_remote && action_count() > count_before {
-            effects.session_changes.record_notify(args);
-        }
-        Ok(value)
+        self.statement.side_effects.mark_session(self.statement.context);
+        self.call_session_function(function, args)
     }
 
     /// Returns the ID for a call of `txid_current()` that does not run as user code. Without

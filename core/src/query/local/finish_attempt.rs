@@ -361,7 +361,7 @@ impl State {
         {
             return AttemptOutcome::Finished((Err(error), None));
         }
-        let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
+        let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag, &[]));
         let committed = match outcome.orders.is_empty() {
             true => self.commit(&outcome.writes, &Default::default(), receipt.as_ref()),
             false => history::of_statement(&self.replicas, &outcome.writes, outcome.orders)
@@ -524,7 +524,7 @@ pub async fn commit_large(
         Ok(commit) => {
             let (locker, observed) = (attempt.lock_owner, attempt.observed);
             let requests = attempt.take_lock_requests(outcome.locks);
-            let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
+            let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag, &[]));
             let Statement { prepared, context, .. } = attempt.statement;
             // Release the statement's snapshot and memory, which are no longer needed.
             drop(attempt);

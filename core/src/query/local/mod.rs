@@ -27,7 +27,7 @@ mod insert_order;
 pub mod local_slice;
 pub mod on_follower;
 pub mod point_query;
-pub(super) mod streaming;
+pub mod streaming;
 
 use crate::txn::locks::{migration_gate, table_admission};
 use std::cell::RefCell;
@@ -143,7 +143,7 @@ fn end_in_turn(
         Err(error) if error.retry_reason.is_some() => {
             side_effects.roll_back_fast_path(state, context)
         }
-        Err(_) => side_effects.roll_back_settings(context),
+        Err(_) => side_effects.roll_back_failed(context),
     }
     Poll::Ready(result)
 }
@@ -181,7 +181,7 @@ pub async fn run(
         }
         if must_take_global_snapshot(&instance.borrow().replicas, &statement) {
             // The statement was routed while this was the only replica set.
-            return Some((Err(SqlError::bucket_not_owned()), None));
+            return Some((Err(SqlError::needs_coordinator()), None));
         }
         let reached = statement.side_effects.reached_tables.borrow().clone();
         let (uses, context) =
@@ -582,7 +582,7 @@ impl State {
                 basalt_runtime::sometimes!("statement: a deferrable key needs the coordinator");
                 attempt.error_locks.clear();
                 attempt.statement.side_effects.give_back_values(self);
-                advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
+                advanced = Poll::Ready(Err(SqlError::needs_coordinator()));
             }
             // The statement runs again in batches, and must get the same sequence values.
             Poll::Ready(Err(error))
@@ -621,7 +621,7 @@ impl State {
                 Poll::Ready(self.finish_writes(attempt, outcome))
             }
             Poll::Ready(result) => {
-                if result.as_ref().is_err_and(SqlError::is_bucket_not_owned) {
+                if result.as_ref().is_err_and(SqlError::is_for_coordinator) {
                     // The coordinator repeats the statement, and may then wait for newer rows. It
                     // could not use them if these reads stayed in the transaction.
                     attempt.reads.take();

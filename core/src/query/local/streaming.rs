@@ -9,7 +9,7 @@
 //! runs to its end, and its remaining rows wait in a temporary file.
 //!
 //! This module serves the instance that executes the query. Its reader is a session, or [another
-//! instance](crate::query::forward::forwarded_rows). A query over several replica sets has [further
+//! instance](crate::remote::streamed_rows). A query over several replica sets has [further
 //! rules](crate::query::distributed::streaming).
 
 use std::future::poll_fn;

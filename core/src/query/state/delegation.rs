@@ -1,7 +1,7 @@
 //! The record of the statements that are worth sending to the leader of their rows.
 //!
 //! A statement that runs user code sends each of its parts to the leader that has the rows. If one
-//! replica set has all of them, [delegating](crate::call::routed) the statement to that leader
+//! replica set has all of them, [delegating](crate::call::delegation) the statement to that leader
 //! takes a single round trip instead.
 //!
 //! The plan does not show what user code will do. It may use no table or several replica sets, or
@@ -10,7 +10,7 @@
 //! would have named its replica set. For `SELECT sell($1, $2)`, which sells the item `$2` of the
 //! tenant `$1`, the hash of `$1` is always right, and that of `$2` only by chance.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use basalt_base::{DatabaseId, TierBuckets};
@@ -76,6 +76,8 @@ pub struct Delegation {
     verdicts: BTreeMap<StatementKey, Verdict>,
     /// The keys of `verdicts`, oldest first.
     order: VecDeque<StatementKey>,
+    /// The keys of `verdicts` whose statements have been seen to notify.
+    notifying: BTreeSet<StatementKey>,
 }
 
 impl Delegation {
@@ -119,6 +121,18 @@ impl Delegation {
         self.insert(key, Verdict::Undecided(scores));
     }
 
+    /// Returns whether an execution of the statement at its session has notified.
+    pub fn has_notified(&self, key: StatementKey) -> bool {
+        self.notifying.contains(&key)
+    }
+
+    /// Records that an execution of a statement with a verdict has notified.
+    pub fn record_notification(&mut self, key: StatementKey) {
+        if self.verdicts.contains_key(&key) {
+            self.notifying.insert(key);
+        }
+    }
+
     /// Records that a leader has completed the statement.
     pub fn record_success(&mut self, key: StatementKey) {
         if let Some(Verdict::Delegate { predictor: Predictor::Argument { .. }, score }) =
@@ -144,6 +158,7 @@ impl Delegation {
             && let Some(oldest) = self.order.pop_front()
         {
             self.verdicts.remove(&oldest);
+            self.notifying.remove(&oldest);
         }
     }
 }

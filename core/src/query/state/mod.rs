@@ -25,7 +25,7 @@ use self::shared_resources::StatementResources;
 
 /// The state that all statements of an instance share.
 pub struct QueryState {
-    pub(super) resources: StatementResources,
+    pub(crate) resources: StatementResources,
     pub sequences: RefCell<Sequences>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
     pub(super) empty_write_buffer: WriteBuffer,

@@ -15,9 +15,9 @@ pub struct StatementResources {
     pub(in crate::query) plans: PlanCache,
     pub(in crate::query) key: Vec<u8>,
     /// An empty buffer for the encoded rows of a forwarded statement.
-    pub(in crate::query) result_rows: Vec<u8>,
+    pub(crate) result_rows: Vec<u8>,
     /// An empty buffer for the parameters of a forwarded read by key.
-    pub(in crate::query) params: Vec<Datum>,
+    pub(crate) params: Vec<Datum>,
     pub(in crate::query) point: PointScratch,
     pub(in crate::query) rng: Rc<RefCell<Rng>>,
 }

@@ -113,7 +113,7 @@ impl<'a> CallContext<'a> {
         let is_confined = matches!(self.mode, CallMode::Local(_))
             && !reads_ring_only(self.statement.prepared)
             && !self.with_state(|state| state.replicas.owns_all_buckets());
-        if is_confined { Err(SqlError::bucket_not_owned()) } else { Ok(()) }
+        if is_confined { Err(SqlError::needs_coordinator()) } else { Ok(()) }
     }
 
     /// Evaluates a function that accesses only the session or the catalog.

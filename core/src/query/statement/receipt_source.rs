@@ -3,54 +3,50 @@
 use std::cell::RefCell;
 
 use basalt_exec::CommandTag;
-use basalt_session::SessionSequences;
+use basalt_session::{Notice, SessionContext, SessionMark};
 use basalt_shard::txn::receipts::{Receipt, WriteId};
-use basalt_types::SqlType;
 
-use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
 use crate::message::stream::Shipment;
-use crate::message::{ResponseKind, ResultDetails};
+use crate::message::{Execute, Executed, ResponseKind, StatementOutput, list_of};
 use crate::rpc::row_codec::ResultWriter;
+use crate::txn::commit::forwarded_write::LOGGED_BYTES_MAX;
 
-/// The maximum size of the `RETURNING` rows that are logged, in bytes.
-const LOGGED_ROWS_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of a logged response with its notices and its changes to the session, in bytes.
+/// It has room for a notification of any size.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// The state of a running statement from which its [`Receipt`] is built when it commits.
 #[derive(Clone, Copy)]
 pub struct ReceiptSource<'a> {
     pub id: WriteId,
+    pub request: &'a Execute,
     pub rows: &'a RefCell<ResultWriter>,
-    /// The column types that the response lists.
-    pub types: &'a [SqlType],
-    /// The session's `currval` and `lastval` state, if the statement uses sequences.
-    pub sequences: Option<&'a RefCell<SessionSequences>>,
-    /// The source of the `set_config` and `pg_notify` calls that the sender must repeat.
-    pub side_effects: &'a SideEffects,
+    pub context: &'a SessionContext,
+    /// The state of the session before the statement.
+    pub mark: &'a SessionMark,
 }
 
 impl ReceiptSource<'_> {
-    /// Returns the receipt for a statement that has produced all its rows and ends with `tag`. If
-    /// the rows are too large to log, the logged response is an 08007 error.
-    pub fn receipt(self, tag: CommandTag) -> Receipt {
-        let writer = self.rows.borrow();
-        let (tag, count) = tag.to_wire();
-        let details = ResultDetails {
-            types: self.types.to_vec(),
-            warnings: Vec::new(),
-            sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
-            changes: self.side_effects.session_changes(),
+    /// Returns the receipt for a statement that has produced all its rows and `notices`, and ends
+    /// with `tag`. If its result is too large to log, the logged response is an 08007 error.
+    pub fn receipt(self, tag: CommandTag, notices: &[Notice]) -> Receipt {
+        let encode = |first| {
+            let (rows, notices) = (Shipment { first, rest: None }, notices.to_vec());
+            let executed = Executed {
+                outputs: list_of(StatementOutput { tag, rows, notices, report: None }),
+                changes: self.context.changes_since(self.mark),
+                has_committed: true,
+                ..Executed::default()
+            };
+            ResponseKind::to(self.request, executed).encode()
         };
-        let response = match writer.copy_rows(LOGGED_ROWS_BYTES_MAX) {
-            Some(first) => {
-                let (rows, details) = (Shipment { first, rest: None }, details.unless_empty());
-                ResponseKind::Rows { tag, count, rows, report: None, details }
-            }
-            None => {
-                let detail = "The statement committed, but the rows that it returned were lost.";
-                ResponseKind::Failed(outcome_unknown().with_detail(detail))
-            }
+        let lost = || {
+            let detail = "The statement committed, but the rows that it returned were lost.";
+            ResponseKind::Failed(outcome_unknown().with_detail(detail)).encode()
         };
-        Receipt { id: self.id, response: response.encode() }
+        let response = self.rows.borrow().copy_rows(LOGGED_BYTES_MAX).map(encode);
+        let response = response.filter(|encoded| encoded.len() <= RESPONSE_BYTES_MAX);
+        Receipt { id: self.id, response: response.unwrap_or_else(lost) }
     }
 }

@@ -22,8 +22,7 @@ use std::rc::Rc;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_cluster::activity::Activity;
 use basalt_runtime::sorted_map::SortedMap;
-use basalt_session::settings::{SettingOverrides, Settings};
-use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
+use basalt_session::{Interrupt, SessionContext, SessionMark, SessionSequences, Undo};
 use basalt_shard::sequences::AllocatedRange;
 use basalt_types::lock_tag::AdvisoryLock;
 
@@ -72,12 +71,8 @@ pub struct SideEffects {
 /// The side effects of one attempt, and the state needed to undo them.
 #[derive(Debug, Default)]
 pub struct AttemptEffects {
-    /// The session's `SET` values before the first `set_config`.
-    pub saved_settings: Option<SettingOverrides>,
-    /// The number of the session's pending channel actions before the first `pg_notify`.
-    pub saved_action_count: Option<usize>,
-    /// The session's `currval` and `lastval` state before its first change.
-    saved_sequences: Option<SessionSequences>,
+    /// The state of the session before the attempt first changed it.
+    mark: Option<SessionMark>,
     /// The latest values that `nextval` has taken from each local sequence.
     pub allocated: Vec<AllocatedRange>,
     /// The advisory locks acquired, once per acquisition.
@@ -85,8 +80,6 @@ pub struct AttemptEffects {
     /// The number of holds removed from each advisory lock that is not yet released.
     pub unlocks: Vec<(AdvisoryLock, u64)>,
     pub warnings: Vec<SqlError>,
-    /// The calls to repeat in the session, if that is on another instance.
-    pub session_changes: SessionChanges,
     pub remote_sequences: BTreeMap<TableId, RemoteSequence>,
     activity: Option<Rc<ActivitySnapshot>>,
 }
@@ -115,14 +108,18 @@ impl SideEffects {
         RefMut::map(self.attempt.borrow_mut(), |attempt| &mut **attempt.get_or_insert_default())
     }
 
+    /// Saves the state of the session `context`, which the current attempt is about to change.
+    pub fn mark_session(&self, context: &SessionContext) {
+        self.current().mark.get_or_insert_with(|| context.mark());
+    }
+
     /// Returns the session's `currval` and `lastval` state for modification, after saving it.
     pub fn change_sequences<'c>(
         &self,
         context: &'c SessionContext,
     ) -> RefMut<'c, SessionSequences> {
-        let sequences = context.sequences.borrow_mut();
-        self.current().saved_sequences.get_or_insert_with(|| sequences.clone());
-        sequences
+        self.mark_session(context);
+        context.sequences.borrow_mut()
     }
 
     /// Returns the next of the [`SideEffects::sequence_values`] of `sequence` that the current
@@ -148,12 +145,6 @@ impl SideEffects {
     pub fn take_warnings(&self) -> Vec<SqlError> {
         let attempt = &mut *self.attempt.borrow_mut();
         attempt.as_mut().map(|attempt| std::mem::take(&mut attempt.warnings)).unwrap_or_default()
-    }
-
-    /// Returns the calls that a forwarded statement's own instance must repeat.
-    pub fn session_changes(&self) -> SessionChanges {
-        let attempt = self.attempt.borrow();
-        attempt.as_ref().map(|attempt| attempt.session_changes.clone()).unwrap_or_default()
     }
 
     /// Returns the cluster's session activity, or `None` if this attempt has not collected it.
@@ -188,8 +179,8 @@ impl SideEffects {
         instance: &InstanceHandle,
         context: &SessionContext,
     ) -> SqlResult<()> {
-        self.restore_settings(context);
         if !self.is_reversible() {
+            self.roll_back_failed(context);
             return Err(if self.has_released_rows.get() { not_restarted() } else { not_retried() });
         }
         if let Some(attempt) = &mut *self.attempt.borrow_mut() {
@@ -209,7 +200,6 @@ impl SideEffects {
     /// is lost. No other task may have run since the attempt began.
     pub fn roll_back_fast_path(&self, state: &State, context: &SessionContext) {
         self.give_back_values(state);
-        self.restore_settings(context);
         self.restore_session(context);
     }
 
@@ -241,7 +231,7 @@ impl SideEffects {
 
     /// Handles the statement's final `error`. If the session will retry the statement because of
     /// it, rolls the attempt back, or replaces the error if that is impossible. Otherwise undoes
-    /// only `set_config`, as a failed statement does in PostgreSQL.
+    /// what a failed statement does not keep.
     pub async fn after_failure(
         &self,
         instance: &InstanceHandle,
@@ -249,42 +239,23 @@ impl SideEffects {
         error: &mut SqlError,
     ) {
         if error.retry_reason.is_none() {
-            self.roll_back_settings(context);
+            self.roll_back_failed(context);
         } else if let Err(final_error) = self.roll_back(instance, context).await {
             *error = final_error;
         }
     }
 
-    /// Undoes the `set_config` calls of a failed statement. As in PostgreSQL, the custom settings
-    /// that they have defined remain.
-    pub fn roll_back_settings(&self, context: &SessionContext) {
-        self.undo_settings(context, Settings::rollback_to_savepoint);
-    }
-
-    /// Undoes the current attempt's calls of `set_config` without a trace.
-    fn restore_settings(&self, context: &SessionContext) {
-        self.undo_settings(context, Settings::restore);
-    }
-
-    fn undo_settings(&self, context: &SessionContext, undo: fn(&mut Settings, SettingOverrides)) {
-        let saved = self.attempt.borrow_mut().as_mut().and_then(|of| of.saved_settings.take());
-        if let Some(saved) = saved {
-            let settings = &mut *context.settings.borrow_mut();
-            undo(settings, saved);
-            if settings.text_style() != context.values.current_style() {
-                context.values.style_changes.restore(settings.text_style());
-            }
+    /// Undoes the changes to the session that a failed statement does not keep.
+    pub fn roll_back_failed(&self, context: &SessionContext) {
+        if let Some(mark) = self.attempt.borrow().as_ref().and_then(|own| own.mark.as_ref()) {
+            context.roll_back(mark, Undo::Failure);
         }
     }
 
-    /// Discards the current attempt, after undoing its notifications and its sequence state.
-    fn restore_session(&self, context: &SessionContext) {
-        let Some(attempt) = self.attempt.take() else { return };
-        if let Some(count) = attempt.saved_action_count {
-            context.channels.statement_actions.borrow_mut().truncate(count);
-        }
-        if let Some(sequences) = attempt.saved_sequences {
-            *context.sequences.borrow_mut() = sequences;
+    /// Discards the current attempt, which must hold no locks, and all its changes to the session.
+    pub fn restore_session(&self, context: &SessionContext) {
+        if let Some(mark) = self.attempt.take().and_then(|attempt| attempt.mark) {
+            context.roll_back(&mark, Undo::Attempt);
         }
     }
 }

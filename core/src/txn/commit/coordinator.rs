@@ -221,7 +221,7 @@ async fn decide(
     ask_primary(instance, transaction, primary, request, deadline).await
 }
 
-fn writers_of(transaction: &Transaction) -> Vec<GroupId> {
+pub(super) fn writers_of(transaction: &Transaction) -> Vec<GroupId> {
     let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
     writers.map(|(group, _)| group).collect()
 }
@@ -510,7 +510,7 @@ impl State {
         check: DefinitionCheck<'_>,
     ) -> Option<OneRoundOffer> {
         // A leader that has no state of the transaction yet could not refuse it in advance.
-        if writers.len() < transaction.participants().len().max(2)
+        if writers.len() < transaction.participant_count()
             || writers.iter().any(|group| unsent.is_first_request(*group))
             || self.may_be_large(transaction)
             || transaction.has_deferred_checks()
@@ -524,14 +524,12 @@ impl State {
         {
             return None;
         }
-        let catalog =
-            check(self).ok().filter(|catalog| !self.replicas.has_newer_catalog(*catalog))?;
-        Some(OneRoundOffer { writers: writers.to_vec(), catalog })
+        one_round::offer(self, writers, check)
     }
 
     /// Returns whether the transaction may be large enough for some participant to prepare it in
     /// several log entries.
-    fn may_be_large(&self, transaction: &Transaction) -> bool {
+    pub(super) fn may_be_large(&self, transaction: &Transaction) -> bool {
         let (rows, bytes) = transaction.written();
         rows > self.env.config.limits.entry_rows
             || bytes > TURN_BYTES

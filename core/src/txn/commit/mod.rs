@@ -14,6 +14,7 @@
 
 pub mod coordinator;
 pub mod definitions;
+pub mod delegated;
 pub mod forwarded_write;
 pub mod in_doubt;
 pub mod large_commit;
@@ -452,7 +453,7 @@ fn commit_response(
     if let Err(error) = result {
         return ResponseKind::Failed(error).into();
     }
-    // Writes that cancel out need no entry, but a routed call relies on its commit to wait for the
+    // Writes that cancel out need no entry, but a delegated call relies on its commit to wait for the
     // entries that it has read.
     let index = index.or(state.replicas.last_uncommitted_index().filter(|_| progress.has_written));
     HeldResponse::new(&state.env, &mut state.replicas, index, EntryRole::Commit, ResponseKind::Done)

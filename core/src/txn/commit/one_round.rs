@@ -30,7 +30,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex, SqlError, SqlState, Timestamp, TransactionId};
+use basalt_base::{
+    CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId,
+};
 use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_runtime::Mono;
 use basalt_session::Transaction;
@@ -63,6 +65,21 @@ pub enum Votes {
     Refused(SqlError),
     /// The missing votes may be final too.
     Incomplete,
+}
+
+/// Returns the request for final votes from `writers`, which are all participants of a transaction,
+/// or `None` if it needs a decision or none at all. `check` validates its definitions.
+pub fn offer(
+    state: &State,
+    writers: &[GroupId],
+    check: impl FnOnce(&State) -> SqlResult<Option<CatalogVersion>>,
+) -> Option<OneRoundOffer> {
+    if writers.len() < 2 {
+        return None;
+    }
+    let catalog =
+        check(state).ok().filter(|catalog| !state.replicas.has_newer_catalog(*catalog))?;
+    Some(OneRoundOffer { writers: writers.to_vec(), catalog })
 }
 
 /// Prepares `transaction` on all writers of `offer` at once.

@@ -92,6 +92,7 @@ pub fn prepare_at_once(
     progress: TransactionProgress,
     primary: GroupId,
     offer: Option<&OneRoundOffer>,
+    receipt: Option<&Receipt>,
 ) -> Option<HeldResponse> {
     if state.touch_prepared(progress.id)
         || needs_several_entries(state, progress.id)
@@ -100,7 +101,7 @@ pub fn prepare_at_once(
     {
         return None;
     }
-    match log_prepare(state, progress, primary, offer, None) {
+    match log_prepare(state, progress, primary, offer, receipt) {
         Ok(vote) => Some(vote),
         Err(error) if may_find_memory(state, &error) => None,
         Err(error) => Some(ResponseKind::Failed(error).into()),
@@ -400,7 +401,7 @@ impl State {
 
     /// Appends the entry with the `outcome` of the transaction `id`, and wakes its waiters. Returns
     /// the log index that must commit before the response is sent.
-    fn end_transaction(
+    pub(super) fn end_transaction(
         &mut self,
         id: TransactionId,
         outcome: PreparedOutcome,
@@ -474,7 +475,7 @@ impl State {
                 Err(SqlError::internal("only the primary participant can decide a transaction"))
             }
             Some(TwoPhaseRecord::Prepared(_)) => {
-                self.end_transaction(id, PreparedOutcome::Decide { clock, others })
+                self.end_transaction(id, PreparedOutcome::Decide { clock, others, receipt: None })
             }
             // The transaction was already committed or aborted, possibly by an entry that is not
             // committed yet.

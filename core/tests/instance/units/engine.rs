@@ -9,6 +9,7 @@ use basalt_core::internals::LeaderDeadline;
 use basalt_core::internals::engine::dispatch::Outcome::*;
 use basalt_core::internals::engine::dispatch::Placement::*;
 use basalt_core::internals::engine::dispatch::{Attempts, Delay, Failure, Step, next_step};
+use basalt_core::message::Reason;
 
 const SET: GroupId = GroupId(2);
 
@@ -45,7 +46,7 @@ fn next_step_follows_the_table() {
         (write, NotLeader(SET), wait),
         (write, NotExecuted, Step::Route),
         (write, Deposed(SET), Step::Forward(SET)),
-        (write, NeedsCoordinator, Step::Route),
+        (write, Declined(Reason::NeedsCoordinator), Step::Route),
         (write, BucketMoving, Step::Wait(Delay::Handover)),
         (write, Waited, Step::Route),
     ] {
@@ -81,7 +82,7 @@ fn only_the_search_for_a_leader_counts_toward_the_deadline() {
         (Waited, 9, 10),
         (NotLeader(SET), 60, 70),
         (NoResponse(SET), 60, 70),
-        (NeedsCoordinator, 60, 70),
+        (Declined(Reason::NeedsCoordinator), 60, 70),
         (BucketMoving, 60, 70),
     ] {
         let mut attempts = started();

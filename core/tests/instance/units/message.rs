@@ -31,11 +31,12 @@ use basalt_core::internals::{
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
-    BatchExecution, Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope,
-    ExecutionMode, FollowerRequest, ForwardedBatch, ForwardedRequest, ForwardedStatement,
-    GroupReport, Hello, Join, JoinReply, Lookup, LookupKind, LookupResult, Msg, Parameters,
-    QuerySnapshot, ReadIndex, Report, Request, RequestKind, Response, ResponseKind, ShardRequest,
-    Signal, SignalOutcome, SnapshotCoverage, SnapshotPosition, StatementTemplate, WaitingSession,
+    Body, BootId, ClockCorrection, ClockReading, DescribeFormat, End, Envelope, Execute, Executed,
+    Execution, FollowerRequest, ForwardedSession, ForwardedStatement, GroupReport, Hello, Join,
+    JoinReply, Lookup, LookupKind, LookupResult, Msg, Parameters, QuerySnapshot, ReadIndex, Report,
+    Request, RequestKind, Response, ResponseKind, ShardRequest, Signal, SignalOutcome,
+    SnapshotCoverage, SnapshotPosition, StatementOutput, StatementTemplate, UserCode,
+    WaitingSession, list_of,
 };
 
 /// The tag of a request on the wire.
@@ -348,40 +349,47 @@ fn every_body_round_trips() {
         addresses: vec![(InstanceId(1), "a:1".into())],
     }));
     let values = [basalt_types::Datum::Int4(1), basalt_types::Datum::Null];
-    round_trip(Body::Request(Request {
-        id: 4,
-        boot: Some(BootId(u64::MAX)),
-        kind: RequestKind::Execute(ForwardedRequest::new(
-            GroupId(1),
-            ForwardedStatement {
-                random_seed: Some([7; 32]),
-                handle: Some(u64::MAX),
-                template: Some(std::sync::Arc::new(StatementTemplate {
-                    user: UserId(10),
-                    session_user: Some("ann".into()),
-                    database: DatabaseId::DEFAULT,
-                    sql: "select $1".into(),
-                    parameter_types: vec![SqlType::Int4; 2],
-                    search_path: vec!["s".into(), "public".into()],
-                    settings: [("datestyle".into(), "ISO".into())].into(),
-                    is_hot_standby: true,
-                    definitions: vec![CatalogVersion(300)],
-                    result_types: 7,
-                })),
-                parameters: Parameters::encode(&[SqlType::Int4; 2], &values).unwrap(),
-                backend_pid: 77,
-                statement_time: Some(-5),
-                channels: vec!["jobs".into()],
-                transaction: Some(progress()),
-                sequences: None,
-                sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
-                follower: Some(QuerySnapshot::NewTransaction),
-                inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
-                formats: Some(basalt_exec::ColumnFormats(u64::MAX)),
-            },
-            ExecutionMode::Single,
-        )),
-    }));
+    let template = StatementTemplate {
+        user: UserId(10),
+        session_user: Some("ann".into()),
+        database: DatabaseId::DEFAULT,
+        sql: "select $1".into(),
+        parameter_types: vec![SqlType::Int4; 2],
+        search_path: vec!["s".into(), "public".into()],
+        settings: [("datestyle".into(), "ISO".into())].into(),
+        is_hot_standby: true,
+        definitions: vec![CatalogVersion(300)],
+        result_types: 7,
+    };
+    let execute = Execute {
+        group: GroupId(1),
+        session: ForwardedSession {
+            backend_pid: 77,
+            statement_time: Some(-5),
+            channels: vec!["jobs".into()],
+            ..Default::default()
+        },
+        transaction: Some(progress()),
+        statements: list_of(ForwardedStatement {
+            handle: Some(u64::MAX),
+            template: Some(template.into()),
+        }),
+        executions: list_of(Execution {
+            random_seed: Some([7; 32]),
+            parameters: Parameters::encode(&[SqlType::Int4; 2], &values).unwrap(),
+            sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
+            inbox: Some(StreamRef { instance: InstanceId(2), id: 9 }),
+            formats: Some(basalt_exec::ColumnFormats(u64::MAX)),
+            ..Default::default()
+        }),
+        follower: Some(QuerySnapshot::NewTransaction),
+        ..Default::default()
+    };
+    let requests = [execute.clone(), Execute { is_format4: true, ..execute }];
+    for request in requests.clone() {
+        let kind = RequestKind::Execute(request.into());
+        round_trip(Body::Request(Request { id: 4, boot: Some(BootId(u64::MAX)), kind }));
+    }
     round_trip(Body::Request(Request {
         id: 5,
         boot: None,
@@ -392,20 +400,22 @@ fn every_body_round_trips() {
     }));
     let rest = Some(StreamRef { instance: InstanceId(2), id: 1 << 60 });
     let rows = Shipment { first: Bytes::from_static(b"rows"), rest };
-    round_trip(Body::Response(Response {
-        id: 4,
-        kind: ResponseKind::Rows {
-            tag: 1,
-            count: 1,
-            rows: rows.clone(),
-            details: Some(Box::new(basalt_core::message::ResultDetails {
-                types: vec![SqlType::Int4],
-                warnings: vec![SqlError::new(SqlState::Warning, "careful")],
-                ..Default::default()
-            })),
-            report: Some(report()),
-        },
-    }));
+    let notices =
+        vec![basalt_session::Notice::warning(SqlError::new(SqlState::Warning, "careful"))];
+    let (tag, report_of_rows) = (basalt_exec::CommandTag::Select(1), Some(report()));
+    let output = StatementOutput { tag, rows: rows.clone(), notices, report: report_of_rows };
+    let notifications = vec![("jobs".to_owned(), "7".to_owned())];
+    let changes =
+        Some(Box::new(basalt_session::SessionChanges { notifications, ..Default::default() }));
+    let executed = Executed { outputs: list_of(output), changes, ..Default::default() };
+    for request in &requests {
+        let kind = ResponseKind::to(request, executed.clone());
+        assert_eq!(kind.clone().into_executed(), Ok(Box::new(executed.clone())));
+        round_trip(Body::Response(Response { id: 4, kind }));
+    }
+    let end = End::Declined(basalt_core::message::Reason::NeedsSession);
+    let kind = ResponseKind::Executed(Box::new(Executed { end, ..Default::default() }));
+    round_trip(Body::Response(Response { id: 4, kind }));
     round_trip(Body::Response(Response {
         id: 4,
         kind: ResponseKind::Failed(
@@ -607,31 +617,19 @@ fn messages_round_trip() {
 fn sizes_of_statements_and_results_are_estimated_without_encoding() {
     let values = [basalt_types::Datum::Int4(7), basalt_types::Datum::Int4(8)];
     let parameters = Parameters::encode(&[SqlType::Int4; 2], &values).unwrap();
-    let statement = ForwardedStatement {
-        handle: Some(u64::MAX),
-        template: None,
-        parameters: parameters.clone(),
-        backend_pid: 77,
-        statement_time: None,
-        channels: Vec::new(),
-        transaction: None,
-        sequences: Some(Default::default()),
-        random_seed: None,
-        sequence_values: Default::default(),
-        follower: None,
-        inbox: None,
-        formats: None,
-    };
-    let execution = BatchExecution { position: 0, statement: 0, parameters };
-    let batch = ForwardedBatch { executions: vec![execution; 20], shares: 1, prepare: None };
-    let routine = ExecutionMode::Routine { arguments: vec![0; 100].into() };
-    let requests = [
-        ForwardedRequest::new(GroupId(1), statement.clone(), ExecutionMode::Single),
-        ForwardedRequest::new(GroupId(1), statement.clone(), routine),
-        ForwardedRequest::batch(GroupId(1), vec![statement; 5], batch),
-    ];
-    let requests = requests.map(|request| {
-        let kind = RequestKind::Execute(ForwardedRequest { omits_templates: true, ..request });
+    let statement = ForwardedStatement { handle: Some(u64::MAX), template: None };
+    let execution = Execution { parameters, ..Default::default() };
+    let user_code =
+        Some(Box::new(UserCode { arguments: vec![0; 100].into(), ..Default::default() }));
+    let routine = Execution { user_code, ..execution.clone() };
+    let requests = [(1, vec![execution.clone()]), (1, vec![routine]), (5, vec![execution; 20])];
+    let requests = requests.map(|(statements, executions)| {
+        let kind = RequestKind::Execute(std::sync::Arc::new(Execute {
+            statements: vec![statement.clone(); statements].into(),
+            executions: executions.into(),
+            omits_templates: true,
+            ..Default::default()
+        }));
         Body::Request(Request { id: 1 << 62, boot: Some(BootId(9)), kind })
     });
     let kind = ResponseKind::Payload(vec![0; 300].into());

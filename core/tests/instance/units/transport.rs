@@ -135,24 +135,22 @@ mod templates {
     use std::cell::Cell;
     use std::sync::Arc;
 
-    use basalt_base::{GroupId, InstanceId};
+    use basalt_base::InstanceId;
     use basalt_runtime::PeerAddr;
 
     use basalt_core::internals::transport::statement_handles::{
         OVERHEAD_BYTES, RECEIVED_BYTES_MAX, ReceivedTemplates, SENT_BYTES_MAX, SentTemplates,
         TEMPLATE_BYTES_MAX, VARIANTS_MAX,
     };
-    use basalt_core::message::{
-        ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate,
-    };
+    use basalt_core::message::{Execute, ForwardedStatement, StatementTemplate, list_of};
 
     fn template(sql: String) -> Arc<StatementTemplate> {
         Arc::new(StatementTemplate { sql, ..StatementTemplate::default() })
     }
 
-    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> ForwardedRequest {
-        let statement = ForwardedStatement { handle, template, ..ForwardedStatement::default() };
-        ForwardedRequest::new(GroupId(1), statement, ExecutionMode::Single)
+    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> Arc<Execute> {
+        let statements = list_of(ForwardedStatement { handle, template });
+        Arc::new(Execute { statements, ..Execute::default() })
     }
 
     /// Returns the number of templates that a search for `query_id` examines.

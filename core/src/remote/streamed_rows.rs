@@ -20,6 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{GroupId, SqlError, SqlResult};
@@ -30,7 +31,7 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef};
 
 use crate::message::stream::{Shipment, StreamRef, StreamRequest};
-use crate::message::{ForwardedRequest, RequestKind, ResponseKind};
+use crate::message::{Execute, RequestKind, ResponseKind};
 use crate::query::local::streaming::{self, has_final_definitions};
 use crate::query::statement::Statement;
 use crate::rpc::client;
@@ -53,7 +54,7 @@ pub struct Inbox<'a> {
     statement: Statement<'a>,
     /// The replica set whose leader executes the query, or `None` for a follower.
     leader_of: Option<GroupId>,
-    pub encoding: RowEncoding,
+    encoding: RowEncoding,
     streams: Rc<Streams>,
     /// The ID of the inbox, or `None` if all rows must wait for the response.
     id: Option<u64>,
@@ -65,7 +66,7 @@ impl<'a> Inbox<'a> {
     pub fn new(
         instance: &'a InstanceHandle,
         statement: Statement<'a>,
-        request: &mut ForwardedRequest,
+        request: &mut Arc<Execute>,
         sink: &dyn RowSink,
     ) -> Inbox<'a> {
         let (state, transaction) = (instance.borrow(), statement.context.transaction.as_ref());
@@ -75,11 +76,11 @@ impl<'a> Inbox<'a> {
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());
         if let Some(id) = id {
-            request.statement_mut().inbox =
+            Arc::make_mut(request).executions[0].inbox =
                 Some(StreamRef { instance: state.env.instance_id(), id });
         }
-        let leader_of = (!request.is_for_follower()).then_some(request.group);
-        let encoding = RowEncoding::of(request, statement.prepared);
+        let leader_of = request.follower.is_none().then_some(request.group);
+        let encoding = RowEncoding::of(&request.executions[0], statement.prepared);
         Inbox { instance, statement, leader_of, encoding, streams, id }
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::guest_session::current_plan;
 use crate::message::stream::Shipment;
-use crate::message::{ForwardedStatement, ResponseKind};
+use crate::message::{Execute, Executed, ResponseKind, StatementOutput, list_of};
 use crate::state::State;
 use crate::txn::reads::read_age::position_report;
 
@@ -25,11 +25,12 @@ pub fn is_plain_lookup(prepared: &Prepared) -> bool {
         && prepared.is_repeatable_query()
 }
 
-/// Returns the response to `forwarded` if it is such a read, and its result is committed and in
+/// Returns the response to `request` if it is such a read, and its result is committed and in
 /// memory. Otherwise returns `None`, and leaves any wait or error to the general path.
 #[inline]
-pub(super) fn try_read(state: &mut State, forwarded: &ForwardedStatement) -> Option<ResponseKind> {
-    let formats = forwarded.formats.filter(|_| forwarded.transaction.is_none())?;
+pub(super) fn try_read(state: &mut State, request: &Execute) -> Option<ResponseKind> {
+    let (forwarded, execution) = (&request.statements[0], &request.executions[0]);
+    let formats = execution.formats.filter(|_| request.transaction.is_none())?;
     let (resolved, prepared) =
         current_plan(&state.replicas, &mut state.rpc.received_templates, forwarded)?;
     if !is_plain_lookup(&prepared) {
@@ -44,9 +45,9 @@ pub(super) fn try_read(state: &mut State, forwarded: &ForwardedStatement) -> Opt
     let mut buffer = std::mem::take(&mut state.query.resources.result_rows);
 
     let mut writer = RowWriter::new(&mut buffer, columns, encoding, ROW_BYTES_MAX, &memory);
-    let is_done = forwarded.parameters.decode_into(types, &mut params).is_ok()
+    let is_done = execution.parameters.decode_into(types, &mut params).is_ok()
         && state.try_committed_point(&prepared, &params, &mut writer);
-    let (tag, count) = CommandTag::Select(writer.rows()).to_wire();
+    let tag = CommandTag::Select(writer.rows());
     let first = is_done.then(|| Bytes::copy_from_slice(&buffer));
 
     params.clear();
@@ -55,11 +56,7 @@ pub(super) fn try_read(state: &mut State, forwarded: &ForwardedStatement) -> Opt
     (state.query.resources.params, state.query.resources.result_rows) = (params, buffer);
     let rows = Shipment { first: first?, rest: None };
     state.env.collector.metrics.plan_cache_hits += 1;
-    Some(ResponseKind::Rows {
-        tag,
-        count,
-        rows,
-        report: position_report(&state.replicas),
-        details: None,
-    })
+    let report = position_report(&state.replicas);
+    let outputs = list_of(StatementOutput { tag, rows, notices: Vec::new(), report });
+    Some(ResponseKind::to(request, Executed { outputs, ..Executed::default() }))
 }

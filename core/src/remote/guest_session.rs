@@ -8,7 +8,6 @@
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Budget;
 use basalt_expr::{SessionUse, SessionValues};
@@ -18,24 +17,22 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{
     Call, Channels, Interrupt, SessionContext, Transaction, depends_on_schema, session_values,
 };
-use basalt_types::{Datum, SqlType};
+use basalt_types::SqlType;
 
 use crate::errors::starting;
 use crate::memory::state::budgets::Budgets;
-use crate::message::{
-    ExecutionMode, ForwardedRequest, ForwardedStatement, StatementTemplate, format3,
-};
-use crate::query::planning::{needs_routine_context, prepare_long, specialize};
+use crate::message::{Execute, ForwardedStatement, ShortList, StatementTemplate, list_of};
+use crate::query::planning::{needs_routine_context, prepare_long};
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::transport::statement_handles::{ReceivedTemplates, ResolvedTemplate, SentTemplates};
-use crate::txn::commit::roll_back_in_slices;
+use crate::txn::commit::{roll_back_in_slices, try_roll_back};
 use crate::wait::{self, boxed};
 
 /// The cost of routing, resolving or starting one of several statements, as a number of rows in a
 /// time slice.
-const STATEMENT_ROWS: usize = 16;
+pub(super) const STATEMENT_ROWS: usize = 16;
 
 /// Returns the template of `call`, with its handle in `sent` if it has one.
 pub fn template_of(
@@ -95,45 +92,68 @@ fn hash_result_types(prepared: &Prepared) -> u32 {
     oids.fold(0x811c_9dc5, |hash, oid| (hash ^ oid).wrapping_mul(0x0100_0193))
 }
 
-/// A forwarded statement that is ready to execute.
-pub struct ResolvedStatement {
+/// The session of a request, and the generic plan of each of its statements.
+pub struct Resolved {
     pub context: Rc<SessionContext>,
-    pub prepared: Arc<Prepared>,
-    pub params: Vec<Datum>,
+    pub plans: ShortList<Arc<Prepared>>,
 }
 
-/// Returns the session and the plan of each statement of `request`, after rolling back the
-/// statements that its transaction has abandoned.
+/// Builds the session of `request` and plans its statements, after rolling back the statements that
+/// its transaction has abandoned, and catching up with the ring if the sender's catalog is newer.
 ///
 /// # Errors
 /// [`SqlError::table_changed`] if a plan uses other definitions than the sender's, because the
 /// client relies on the sender's column descriptions. [`SqlError::other_release`] if the sender
 /// has inferred other result types, or has accepted syntax that this instance does not.
-pub async fn resolve_all(
+pub async fn resolve(
     instance: &InstanceHandle,
-    request: &ForwardedRequest,
+    request: &Execute,
     interrupt: &Interrupt,
-) -> SqlResult<Vec<ResolvedStatement>> {
-    let progress = request.statements.first().and_then(|first| first.transaction);
-    if let Some(progress) = progress.filter(|_| !request.is_for_follower()) {
+) -> SqlResult<Resolved> {
+    if let Some(progress) = request.transaction.filter(|_| request.follower.is_none()) {
         roll_back_in_slices(instance, progress).await;
     }
-    let mut statements = Vec::with_capacity(request.statements.len());
-    for forwarded in request.statements.iter() {
-        if !statements.is_empty() {
+    let (mut context, mut plans) = (None, ShortList::new());
+    for forwarded in &request.statements {
+        if context.is_some() {
             charge_statement(instance).await;
         }
-        let mut resolved = resolve(instance, forwarded, interrupt).await?;
-        // The parameters of a batch belong to its executions.
-        if !matches!(request.mode, ExecutionMode::Batch(_)) {
-            let ResolvedStatement { context, prepared, params } = &resolved;
-            if let Some(better) = specialize(instance, context, prepared, params, interrupt).await {
-                resolved.prepared = better;
-            }
-        }
-        statements.push(resolved);
+        let is_behind = instance.borrow().replicas.is_catalog_behind();
+        let renewed = if is_behind {
+            boxed(|| wait_for_known_catalog(instance, interrupt)).await
+        } else {
+            Ok(())
+        };
+        interrupt.check()?;
+        // Report a retryable error, because a leader with a stale catalog will soon transfer
+        // leadership.
+        renewed.map_err(|_| SqlError::table_changed())?;
+        let known = remembered(&mut instance.borrow_mut(), request, forwarded);
+        let (session, prepared) = match known {
+            Some(known) => known,
+            None => boxed(|| plan(instance, request, forwarded, interrupt)).await?,
+        };
+        context.get_or_insert(session);
+        plans.push(prepared);
     }
-    Ok(statements)
+    Ok(Resolved { context: context.expect("a request has a statement"), plans })
+}
+
+/// Returns the result of [`resolve`], or `None` if that would have to wait, to plan or to fail.
+#[inline]
+pub fn try_resolve(state: &mut State, request: &Execute) -> Option<Resolved> {
+    if state.replicas.is_catalog_behind()
+        || request.transaction.is_some_and(|progress| !try_roll_back(state, progress))
+    {
+        return None;
+    }
+    let (first, others) = request.statements.split_first()?;
+    let (context, prepared) = remembered(state, request, first)?;
+    let mut plans = list_of(prepared);
+    for forwarded in others {
+        plans.push(current_plan(&state.replicas, &mut state.rpc.received_templates, forwarded)?.1);
+    }
+    Some(Resolved { context, plans })
 }
 
 /// Charges one of several statements to the turn, and yields if that ends its time slice.
@@ -142,56 +162,21 @@ pub async fn charge_statement(instance: &InstanceHandle) {
     wait::yield_if_slice_spent(instance).await;
 }
 
-/// Reconstructs the session of a forwarded statement and plans it, first catching up with the ring
-/// if the sender's catalog is newer. Has the errors of [`resolve_all`].
-async fn resolve(
-    instance: &InstanceHandle,
-    forwarded: &ForwardedStatement,
-    interrupt: &Interrupt,
-) -> SqlResult<ResolvedStatement> {
-    let template = forwarded.template.as_deref();
-    let template = template.ok_or_else(|| SqlError::internal("the statement has no template"))?;
-    let params = forwarded.parameters.decode(&template.parameter_types)?;
-    let is_behind = instance.borrow().replicas.is_catalog_behind();
-    let renewed = if is_behind {
-        boxed(|| wait_for_known_catalog(instance, interrupt)).await
-    } else {
-        Ok(())
-    };
-    interrupt.check()?;
-    // Report a retryable error, because a leader with a stale catalog will soon transfer
-    // leadership.
-    renewed.map_err(|_| SqlError::table_changed())?;
-    let known = remembered(&mut instance.borrow_mut(), forwarded, template);
-    let (context, prepared) = match known {
-        Some(known) => known,
-        None => boxed(|| plan(instance, forwarded, template, interrupt)).await?,
-    };
-    Ok(ResolvedStatement { context, prepared, params })
-}
-
-/// Returns the session and the generic plan of `forwarded`, or `None` if [`resolve_all`] would have
-/// to wait, to plan or to fail.
-pub fn try_resolve(state: &mut State, forwarded: &ForwardedStatement) -> Option<ResolvedStatement> {
-    let template = forwarded.template.as_deref().filter(|_| !state.replicas.is_catalog_behind())?;
-    let (context, prepared) = remembered(state, forwarded, template)?;
-    let params = forwarded.parameters.decode(&template.parameter_types).ok()?;
-    Some(ResolvedStatement { context, prepared, params })
-}
-
-/// Builds the session of `forwarded` from its `template` and plans it, and remembers both. Has the
-/// errors of [`resolve`].
+/// Builds the session of `request` from the template of its statement `forwarded` and plans that,
+/// and remembers both. Has the errors of [`resolve`].
 async fn plan(
     instance: &InstanceHandle,
+    request: &Execute,
     forwarded: &ForwardedStatement,
-    template: &StatementTemplate,
     interrupt: &Interrupt,
 ) -> SqlResult<(Rc<SessionContext>, Arc<Prepared>)> {
+    let template = forwarded.template.as_deref();
+    let template = template.ok_or_else(|| SqlError::internal("the statement has no template"))?;
     let (resolved, context) = {
         let state = &*instance.borrow();
         let (resolved, budgets) = (resolve_session(state, template)?, &state.memory.budgets);
         let mut context = new_session(template, &resolved, budgets.instance.clone());
-        enter_execution(&state.replicas, budgets, &mut context, forwarded)?;
+        enter_execution(&state.replicas, budgets, &mut context, request)?;
         (resolved, context)
     };
     let (sql, types) = (&template.sql, &template.parameter_types);
@@ -200,7 +185,7 @@ async fn plan(
         Some(planned) => planned,
         None => boxed(|| prepare_long(instance, &context, sql, types, interrupt)).await,
     };
-    let prepared = check_plan(planned, template, instance.borrow().replicas.cluster_format())?;
+    let prepared = check_plan(planned, template)?;
     if let Some(place) = instance.borrow_mut().rpc.received_templates.resolved(forwarded)
         && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Session(_))
     {
@@ -212,14 +197,15 @@ async fn plan(
 /// Returns the session and plan of an earlier execution of `forwarded`, if they are still valid.
 fn remembered(
     state: &mut State,
+    request: &Execute,
     forwarded: &ForwardedStatement,
-    template: &StatementTemplate,
 ) -> Option<(Rc<SessionContext>, Arc<Prepared>)> {
+    let template = forwarded.template.as_deref()?;
     let State { env, replicas, rpc, memory, .. } = state;
     let (resolved, plan) = current_plan(replicas, &mut rpc.received_templates, forwarded)?;
     env.collector.metrics.plan_cache_hits += 1;
     // A follower's session remembers its read index, which another session must not use.
-    let is_reusable = forwarded.follower.is_none() && keeps_session(&plan);
+    let is_reusable = request.follower.is_none() && keeps_session(&plan);
     let idle = resolved.guest.take().filter(|guest| {
         is_reusable
             && Rc::strong_count(guest) == 1
@@ -230,7 +216,7 @@ fn remembered(
         Rc::new(new_session(template, resolved, memory.budgets.instance.clone()))
     });
     let guest = Rc::get_mut(&mut context).expect("no other execution uses the session");
-    enter_execution(replicas, &memory.budgets, guest, forwarded).ok()?;
+    enter_execution(replicas, &memory.budgets, guest, request).ok()?;
     resolved.guest = is_reusable.then(|| context.clone());
     Some((context, plan))
 }
@@ -294,6 +280,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
     }
     settings.set_ctype(catalog.databases.ctype(template.database));
     settings.set_instance(state.env.config.limits.settings());
+    settings.make_values_local();
     let values = SessionValues {
         session_user: session_user.into(),
         database: database.name.as_str().into(),
@@ -322,6 +309,7 @@ fn new_session(
         database: template.database,
         search_path: resolved.search_path.clone(),
         is_remote: true,
+        channels: Rc::new(Channels::remote(Vec::new(), false)),
         ..SessionContext::detached(template.user, values, settings, memory)
     }
 }
@@ -331,19 +319,21 @@ fn enter_execution(
     replicas: &Replicas,
     budgets: &Budgets,
     context: &mut SessionContext,
-    forwarded: &ForwardedStatement,
+    request: &Execute,
 ) -> SqlResult<()> {
+    let forwarded = &request.session;
     let catalog = &replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let pid = forwarded.backend_pid;
     context.memory = budgets.guest(catalog, pid, context.user, &context.values.session_user);
     context.values.backend_pid = pid;
     context.sequences.replace(forwarded.sequences.clone().unwrap_or_default());
-    if !forwarded.channels.is_empty() {
-        context.channels = Rc::new(Channels::remote(forwarded.channels.clone()));
+    if !forwarded.channels.is_empty() || forwarded.may_notify {
+        let channels = Channels::remote(forwarded.channels.clone(), forwarded.may_notify);
+        context.channels = Rc::new(channels);
     }
     context.statement_time = forwarded.statement_time;
     let group = replicas.own_group();
-    match (forwarded.transaction, context.transaction.as_mut().and_then(Rc::get_mut)) {
+    match (request.transaction, context.transaction.as_mut().and_then(Rc::get_mut)) {
         (Some(progress), Some(idle)) => idle.replace_from_progress(group, progress),
         (Some(progress), None) => {
             context.transaction = Some(Rc::new(Transaction::from_progress(group, progress)));
@@ -357,7 +347,6 @@ fn enter_execution(
 fn check_plan(
     planned: SqlResult<Arc<Prepared>>,
     template: &StatementTemplate,
-    format: FormatVersion,
 ) -> SqlResult<Arc<Prepared>> {
     match planned {
         Ok(prepared) if prepared.access.relations.definitions == template.definitions => {
@@ -370,7 +359,7 @@ fn check_plan(
         },
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");
-            Err(format3::different_definitions(format))
+            Err(SqlError::table_changed())
         }
     }
 }
