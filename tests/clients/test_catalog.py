@@ -58,7 +58,7 @@ INTENDED = {
         r"information_schema\.(udt_privileges|role_udt_grants)\.missing: .*",
         r"information_schema\.(usage_privileges|role_usage_grants)\.missing: .* COLLATION .*",
     ],
-    "PostgreSQL omits the owner of a sequence. See findings/sequence-usage-privileges.sh.": [
+    "PostgreSQL omits the owner of a sequence that has never been granted.": [
         r"information_schema\.(usage_privileges|role_usage_grants)\.extra: .*_id_seq .*",
     ],
     "A dropped column does not keep its type.": [

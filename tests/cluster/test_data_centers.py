@@ -2,7 +2,7 @@
 
     tests/pytest -m optional -s tests/cluster/test_data_centers.py
 
-With `-s`, the tests print their reports, including the tables of docs/operating/production.md.
+With `-s`, the tests print their reports, including the tables of docs/reference/benchmarks.md.
 """
 
 import re

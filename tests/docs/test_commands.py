@@ -70,6 +70,7 @@ def run(command, directory):
         "docs/cluster/cold-tables.md",
         "docs/sql/partitioning.md",
         "docs/sql/row-expiry.md",
+        "docs/sql/schema-changes.md",
         "docs/sql/collations.md",
         "docs/sql/databases.md",
         "docs/sql/plpgsql.md",
@@ -90,8 +91,14 @@ def test_sql_examples_print_the_documented_output(document, tmp_path):
 @pytest.mark.needs("psql", "curl")
 @pytest.mark.parametrize(
     "document",
-    ["docs/tutorial.md", "docs/cluster/tiers.md", "docs/reference/shell.md"]
-    + [f"docs/operating/{name}.md" for name in ("deployment", "backup", "live-copy")],
+    [
+        "docs/cluster/tiers.md",
+        "docs/operating/backup.md",
+        "docs/operating/deployment.md",
+        "docs/operating/live-copy.md",
+        "docs/operating/undoing-mistakes.md",
+        "docs/reference/shell.md",
+    ],
 )
 def test_shell_examples_succeed(document, tmp_path):
     shell = examples(document, "sh")
