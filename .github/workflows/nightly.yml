@@ -24,6 +24,45 @@ jobs:
           name: sim-failures
           path: target/sim-failures
 
+  advisories:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-audit
+      # docs/SECURITY.md explains why the advisory for protobuf does not apply.
+      - run: cargo audit --ignore RUSTSEC-2024-0437
+      - if: ${{ !cancelled() }}
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - if: ${{ !cancelled() }}
+        run: |
+          go run github.com/google/osv-scanner/v2/cmd/osv-scanner@latest scan source \
+              --lockfile sdk/go/go.mod --lockfile sdk/jdbc/pom.xml \
+              --lockfile requirements.txt:tests/requirements/base.txt
+
+  install:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container: rust:1.100-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Cargo cannot fetch from a shallow clone.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory '*'
+      # This runs outside the clone, whose .cargo/config.toml a user would not have.
+      - name: Follow the README
+        working-directory: /tmp
+        shell: bash
+        run: |
+          readme=$GITHUB_WORKSPACE/README.md
+          command=$(grep '^cargo install ' "$readme")
+          bash -ec "${command/URL/file://$GITHUB_WORKSPACE}"
+          sed -n '/^SELECT /,/;$/p' "$readme" | basalt demo | grep Toronto
+
   go:
     runs-on: ubuntu-latest
     timeout-minutes: 60

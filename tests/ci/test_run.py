@@ -21,7 +21,7 @@ echo "$command" >> "$CALLS"
 """
 IN_TREE = "tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
 ON_PATH = """cargo psql initdb pgbench curl openssl valgrind age systemd-analyze ps
-    slapd chromium promtool git faketime strace"""
+    slapd chromium promtool git faketime strace javac checkstyle shellcheck"""
 # The start of each command that a script must run.
 CHECKS = {
     "run": [
@@ -32,6 +32,7 @@ CHECKS = {
         "cargo package",
         "python -m ruff check",
         "python -m ruff format --check",
+        "python -m tests.ci.lint",
         "basalt-sim mutants",
         "basalt-sim sweep",
         "basalt-sim run",
