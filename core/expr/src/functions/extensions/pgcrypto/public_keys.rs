@@ -1,15 +1,16 @@
 //! OpenPGP keys, and the packets that encrypt a session key for one (RFC 4880, sections 5.1, 5.5).
 //!
 //! As in PostgreSQL, only the RSA or ElGamal subkey of a version 4 key encrypts, and signatures are
-//! not checked. The arithmetic does not run in constant time, which the manual of `pgcrypto` does
-//! not promise either.
+//! not checked. Operations on secret values run in constant time.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::Datum;
-use bigdecimal::num_bigint::BigUint;
+use crypto_bigint::ctutils::CtEq;
+use crypto_bigint::{BoxedUint, Choice};
 
 use super::ciphers::{Cipher, failure};
 use super::hashes::hash;
+use super::modulus::Modulus;
 use super::packets::{
     DATA_PACKET, Derivation, Direction, KEY_PACKET, RECIPIENT_PACKET, UNPROTECTED_PACKET,
     cipher_with, corrupt, feedback_from, key_bytes, read_packet, take, take_array, take_number,
@@ -24,8 +25,6 @@ const PUBLIC_KEY_PACKET: u8 = 6;
 const SECRET_SUBKEY_PACKET: u8 = 7;
 const PUBLIC_SUBKEY_PACKET: u8 = 14;
 const ELGAMAL: u8 = 16;
-/// The largest modulus, which bounds the time of one multiplication.
-const MODULUS_BITS_MAX: u64 = 16_384;
 /// The fewest random bytes that pad a session key.
 const PADDING_BYTES_MIN: usize = 8;
 /// The key ID of a message that does not name its recipient.
@@ -35,16 +34,17 @@ const ANY_KEY: [u8; 8] = [0; 8];
 pub(super) struct Subkey {
     id: [u8; 8],
     algorithm: u8,
-    modulus: BigUint,
+    modulus: Modulus,
     /// The exponent of an RSA key, or the generator and the public value of an ElGamal key.
-    public: Vec<BigUint>,
+    public: Vec<BoxedUint>,
     /// The rest of the packet of a secret key, which a password may protect.
     secret: Option<Vec<u8>>,
 }
 
-fn take_integer(rest: &mut &[u8]) -> SqlResult<BigUint> {
+/// Returns the big-endian bytes of the next integer.
+fn take_integer<'a>(rest: &mut &'a [u8]) -> SqlResult<&'a [u8]> {
     let bits = take_number(rest, 2)?;
-    take(rest, bits.div_ceil(8)).map(BigUint::from_bytes_be)
+    take(rest, bits.div_ceil(8))
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 2] {
@@ -86,11 +86,10 @@ impl Subkey {
             3 | 17 => return Ok(None),
             _ => return Err(failure("Unknown public-key encryption algorithm")),
         };
-        let modulus = take_integer(&mut rest)?;
-        let public = (0..count).map(|_| take_integer(&mut rest)).collect::<SqlResult<_>>()?;
-        if !(2..=MODULUS_BITS_MAX).contains(&modulus.bits()) {
-            return Err(failure("Corrupt key packet"));
-        }
+        let modulus = Modulus::new(take_integer(&mut rest)?);
+        let modulus = modulus.ok_or_else(|| failure("Corrupt key packet"))?;
+        let public = (0..count).map(|_| modulus.integer(take_integer(&mut rest)?));
+        let public = public.collect::<SqlResult<_>>()?;
         let named = &body[..body.len() - rest.len()];
         let length = (named.len() as u16).to_be_bytes();
         let fingerprint = hash("sha1", &[&[0x99][..], &length, named].concat())?;
@@ -99,28 +98,13 @@ impl Subkey {
         Ok(Some(Subkey { id, algorithm, modulus, public, secret }))
     }
 
-    /// Returns `base` to the power of `exponent`, modulo the key's modulus. That takes longer than
-    /// a time slice, so each bit charges `budget`.
-    fn power(&self, base: &BigUint, exponent: &BigUint, budget: &StepBudget) -> SqlResult<BigUint> {
-        let (base, mut result) = (base % &self.modulus, BigUint::from(1_u8));
-        let steps = 200 + 4 * self.modulus.bits().div_ceil(64).pow(2);
-        for bit in (0..exponent.bits()).rev() {
-            budget.charge(steps)?;
-            result = &result * &result % &self.modulus;
-            if exponent.bit(bit) {
-                result = result * &base % &self.modulus;
-            }
-        }
-        Ok(result)
-    }
-
     /// Returns the body of the packet that gives the owner of this key the session `key` for the
     /// `cipher` with this number.
     pub(super) fn wrap(&self, cipher: u8, key: &[u8], context: &EvalContext) -> SqlResult<Vec<u8>> {
         if self.secret.is_some() {
             return Err(failure("Refusing to encrypt with secret key"));
         }
-        let size = self.modulus.bits().div_ceil(8) as usize;
+        let size = self.modulus.bytes();
         let message = [&[0, cipher][..], key, &checksum(key)].concat();
         let length = size.checked_sub(2 + message.len()).filter(|n| *n >= PADDING_BYTES_MIN);
         let mut padding = vec![0; length.ok_or_else(|| failure("Public key too short"))?];
@@ -129,24 +113,27 @@ impl Subkey {
                 random_bytes(byte, context)?;
             }
         }
-        let padded = BigUint::from_bytes_be(&[&[2][..], &padding, &message].concat());
+        let (modulus, residues, budget) = (&self.modulus, self.modulus.residues(), context.budget);
+        let padded = modulus.integer(&[&[2][..], &padding, &message].concat())?;
         let integers = match &self.public[..] {
             [generator, public] => {
                 let mut random = vec![0; size - 1];
                 random_bytes(&mut random, context)?;
-                let exponent = BigUint::from_bytes_be(&random);
-                let mask = self.power(public, &exponent, context.budget)?;
-                let hint = self.power(generator, &exponent, context.budget)?;
-                vec![hint, padded * mask % &self.modulus]
+                let exponent = modulus.integer(&random)?;
+                let power = |base: &BoxedUint| {
+                    residues.power(base.clone(), &exponent, modulus.bits(), budget)
+                };
+                vec![power(generator)?, power(public)?.mul(&residues.of(padded))]
             }
-            exponent => vec![self.power(&padded, &exponent[0], context.budget)?],
+            exponent => {
+                vec![residues.power(padded, &exponent[0], exponent[0].bit_width(), budget)?]
+            }
         };
         let mut body = [&[3][..], &self.id, &[self.algorithm]].concat();
         for integer in integers {
-            body.extend((integer.bits() as u16).to_be_bytes());
-            body.extend(
-                integer.to_bytes_be().into_iter().take(integer.bits().div_ceil(8) as usize),
-            );
+            let (bits, bytes) = (integer.retrieve().bit_width(), modulus.encode(&integer));
+            body.extend((bits as u16).to_be_bytes());
+            body.extend(&bytes[size - bits.div_ceil(8) as usize..]);
         }
         Ok(body)
     }
@@ -156,7 +143,7 @@ impl Subkey {
         &self,
         password: Option<&[u8]>,
         budget: &StepBudget,
-    ) -> SqlResult<BigUint> {
+    ) -> SqlResult<BoxedUint> {
         let secret = self.secret.as_deref();
         let mut rest = secret.ok_or_else(|| failure("Cannot decrypt with public key"))?;
         let [protection] = take_array::<1>(&mut rest)?;
@@ -181,14 +168,14 @@ impl Subkey {
             _ => checksum(integers) == check,
         };
         let exponent = take_integer(&mut integers)?;
-        if is_intact && exponent < self.modulus { Ok(exponent) } else { Err(corrupt()) }
+        if is_intact { self.modulus.integer(exponent) } else { Err(corrupt()) }
     }
 
     /// Returns the cipher of the data, given the `body` of a recipient's packet and the `secret`
     /// exponent. Returns `None` if the packet is for another key.
     pub(super) fn unwrap(
         &self,
-        secret: &BigUint,
+        secret: &BoxedUint,
         mut body: &[u8],
         budget: &StepBudget,
     ) -> SqlResult<Option<Box<dyn Cipher>>> {
@@ -196,26 +183,39 @@ impl Subkey {
         if id != self.id && id != ANY_KEY || (algorithm == ELGAMAL) != (self.algorithm == ELGAMAL) {
             return Ok(None);
         }
-        let first = take_integer(&mut body)?;
+        let (modulus, residues) = (&self.modulus, self.modulus.residues());
+        let first = modulus.integer(take_integer(&mut body)?)?;
         let padded = if algorithm == ELGAMAL {
-            // The modulus is prime, so this power is the inverse of the mask.
-            let inverse = self.power(&first, &(&self.modulus - 1_u8 - secret), budget)?;
-            take_integer(&mut body)? * inverse % &self.modulus
+            let exponent = modulus.inverse_exponent(secret);
+            let unmask = residues.power(first, &exponent, modulus.bits(), budget)?;
+            unmask.mul(&residues.of(modulus.integer(take_integer(&mut body)?)?))
         } else {
-            self.power(&first, secret, budget)?
+            residues.power(first, secret, modulus.bits(), budget)?
         };
-        let padded = padded.to_bytes_be();
-        let end = padded.iter().position(|byte| *byte == 0).filter(|end| *end > PADDING_BYTES_MIN);
-        match end.filter(|_| padded[0] == 2).map(|end| &padded[end + 1..]) {
-            Some([cipher, key @ .., high, low])
-                if key_bytes(*cipher).is_ok_and(|length| length == key.len())
-                    && checksum(key) == [*high, *low] =>
-            {
-                Ok(Some(cipher_with(*cipher, key)))
+        let padded = modulus.encode(&padded);
+        // All lengths are tried first, so that the time does not tell which check has failed.
+        let candidates = [16, 24, 32].map(|length| session_key(&padded, length));
+        match candidates.into_iter().flatten().find(|(is_valid, ..)| is_valid.to_bool()) {
+            Some((_, cipher, key)) if key_bytes(cipher).is_ok_and(|length| length == key.len()) => {
+                Ok(Some(cipher_with(cipher, key)))
             }
             _ => Err(corrupt()),
         }
     }
+}
+
+/// Reads `padded` as a message with a session key of `length` bytes, in constant time. Returns
+/// whether its padding and checksum are valid, the number of its cipher, and the key. Returns `None`
+/// if it is too short.
+fn session_key(padded: &[u8], length: usize) -> Option<(Choice, u8, &[u8])> {
+    let (start, message) = padded.split_at_checked(padded.len().checked_sub(length + 4)?)?;
+    let ([zero, kind, padding @ ..], [end, cipher, key @ .., high, low]) = (start, message) else {
+        return None;
+    };
+    let [expected_high, expected_low] = checksum(key);
+    let fixed = [*zero, *kind, *end, *high, *low].ct_eq(&[0, 2, 0, expected_high, expected_low]);
+    let is_valid = padding.iter().fold(fixed, |is_valid, byte| is_valid & byte.ct_ne(&0));
+    (padding.len() >= PADDING_BYTES_MIN).then_some((is_valid, *cipher, key))
 }
 
 /// Returns the error for a message that is not encrypted for the given key.
