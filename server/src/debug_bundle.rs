@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path};
-use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use basalt_core::message::{Body, Msg};
 use basalt_core::{Control, DiagnosisScope};
 use basalt_net::peer_client::PeerClient;
 use basalt_net::{PeerTls, Secrets};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use serde::Deserialize;
 
 use crate::arguments::BundleArguments;
@@ -27,6 +29,7 @@ const ROOT: &str = "basalt-debug";
 
 /// The contents of files, by relative path.
 type Files = BTreeMap<String, String>;
+type Archive = tar::Builder<GzEncoder<File>>;
 
 /// The parts of `cluster.json` that list the instances.
 #[derive(Deserialize)]
@@ -66,9 +69,11 @@ pub fn run(BundleArguments { output, cluster }: &BundleArguments) -> Result<Exit
     let members: Vec<Member> =
         members.filter(|member| member.current_state != "Expelled").collect();
 
-    let staging = tempfile::tempdir().context("cannot create a temporary directory")?;
-    let root = staging.path().join(ROOT);
-    write_files(&root, "", &files)?;
+    let cannot_write = || format!("cannot write {}", output.display());
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(output);
+    let file = file.with_context(|| format!("cannot create {}", output.display()))?;
+    let mut archive = Archive::new(GzEncoder::new(file, Compression::default()));
+    append_files(&mut archive, "", &files).with_context(cannot_write)?;
     let mut reached = 0;
     for batch in members.chunks(CONCURRENT_REQUESTS) {
         let outcomes = std::thread::scope(|scope| {
@@ -86,10 +91,11 @@ pub fn run(BundleArguments { output, cluster }: &BundleArguments) -> Result<Exit
                 print_stderr(&format!("Skipped instance {name}: {reason}\n"));
                 Files::from([("error.txt".to_owned(), format!("{reason}\n"))])
             });
-            write_files(&root, &format!("instances/{}", name.replace(['/', '.'], "_")), &files)?;
+            let directory = format!("instances/{}", name.replace(['/', '.'], "_"));
+            append_files(&mut archive, &directory, &files).with_context(cannot_write)?;
         }
     }
-    archive(staging.path(), output)?;
+    archive.into_inner().and_then(GzEncoder::finish).with_context(cannot_write)?;
     print_stdout(&format!(
         "Wrote {} with {reached} of {} instances\n",
         output.display(),
@@ -112,31 +118,18 @@ fn request_files(
     }
 }
 
-/// Writes `files` to the subdirectory `directory` of `root`. Fails if a path leads elsewhere,
+/// Adds `files` to the subdirectory `directory` of [`ROOT`]. Fails if a path leads elsewhere,
 /// because the names come from the network.
-fn write_files(root: &Path, directory: &str, files: &Files) -> Result<()> {
+fn append_files(archive: &mut Archive, directory: &str, files: &Files) -> Result<()> {
     for (name, text) in files {
         let relative = Path::new(directory).join(name);
         let is_inside = relative.components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside, "an instance has sent the invalid file name {name:?}");
-        let path = root.join(relative);
-        std::fs::create_dir_all(path.parent().unwrap_or(root))
-            .and_then(|()| std::fs::write(&path, text))
-            .with_context(|| format!("cannot write {}", path.display()))?;
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(&mut header, Path::new(ROOT).join(relative), text.as_bytes())?;
     }
-    Ok(())
-}
-
-/// Compresses [`ROOT`] in `directory` into the file `output`, which only its owner can read.
-fn archive(directory: &Path, output: &Path) -> Result<()> {
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(output);
-    let file = file.with_context(|| format!("cannot create {}", output.display()))?;
-    let mut tar = Command::new("tar");
-    let status = tar.args(["-czf", "-", "-C"]).arg(directory).arg(ROOT).stdout(file).status();
-    ensure!(
-        status.context("cannot run tar")?.success(),
-        "tar could not write {}",
-        output.display()
-    );
     Ok(())
 }

@@ -96,7 +96,7 @@ impl SecretFile {
     /// differs.
     pub fn read(&self) -> Result<Secrets> {
         let (text, secrets) = read(&self.path)?;
-        if std::fs::read_to_string(&self.local_copy).ok().as_ref() != Some(&text) {
+        if basalt_plugin_host::text_file::read(&self.local_copy).ok().as_ref() != Some(&text) {
             let save_copy = || {
                 let directory = self.local_copy.parent().unwrap_or(Path::new("."));
                 DataDir::create(directory)?;
@@ -187,7 +187,7 @@ pub fn read_for_command(cluster: &ClusterArguments) -> Result<Secrets> {
 
 fn read(path: &Path) -> Result<(String, Secrets)> {
     let file_name = path.display();
-    let text = std::fs::read_to_string(path)
+    let text = basalt_plugin_host::text_file::read(path)
         .with_context(|| format!("cannot read cluster secret file {file_name}"))?;
     let secrets =
         Secrets::parse(&text).with_context(|| format!("cluster secret file {file_name}"))?;

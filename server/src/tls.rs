@@ -60,5 +60,6 @@ pub fn load_for_command(authorities: Option<&Path>) -> Result<Option<PeerTls>> {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    let text = basalt_plugin_host::text_file::read(path);
+    text.map(String::into_bytes).with_context(|| format!("cannot read {}", path.display()))
 }

@@ -485,7 +485,9 @@ def test_another_user_cannot_join_or_control_a_local_cluster():
             assert refused.returncode == 1 and "ermission denied" in refused.stderr
 
 
-def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tmp_path):
+def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(
+    tmp_path, monkeypatch
+):
     cluster, rules = Cluster(3), tmp_path / "hba.conf"
     rules.write_text("local all all trust\nhost all all 127.0.0.1/32 scram-sha-256 # Private-1\n")
     cluster.nodes[0].flags = ["--hba-file", rules, "--log-level", "info,basalt_core=debug"]
@@ -502,6 +504,8 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tm
         db.commit()
         db.execute("INSERT INTO t VALUES (%s), ('Private-2')", ["Private-3"])
         cluster.nodes[2].kill()
+        monkeypatch.setenv("TMPDIR", str(tmp_path / "absent"))
+        monkeypatch.setenv("PATH", "")
         output = cluster.command("debug", "bundle", f"--output={tmp_path / 'bundle.tar.gz'}")
         secret = cluster.live().secret.read_text().splitlines()[-1]
         db.rollback()

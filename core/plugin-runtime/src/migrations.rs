@@ -46,7 +46,6 @@ impl Migration {
     /// # Errors
     /// `22023` if a statement precedes the first marker, or there is no `UP` marker.
     pub fn parse(file: &str, text: &str) -> SqlResult<Migration> {
-        let text = text.trim_start_matches('\u{feff}');
         let hash = format!("{:032x}", xxh3_128(text.as_bytes()));
         let mut migration = Migration { file: file.to_owned(), hash, ..Migration::default() };
         let invalid = |problem: &str| {

@@ -19,6 +19,7 @@
 
 mod library;
 mod share_dir;
+pub mod text_file;
 mod watchdog;
 
 use std::cell::RefCell;

@@ -9,7 +9,7 @@ use basalt_core::plugin::abi::host::Entry;
 use basalt_core::plugin::abi::manifest::{MANIFEST_FILE, Manifest, ServiceManifest};
 use serde::Deserialize;
 
-use crate::library;
+use crate::{library, text_file};
 
 /// A directory with a subdirectory `<plugin>/<version>` for each plugin version.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl ShareDir {
     /// Reads a text file of a plugin version.
     pub fn read(&self, plugin: &str, version: &str, path: &str) -> Result<String, LoadError> {
         let path = self.0.join(plugin).join(version).join(path);
-        std::fs::read_to_string(&path).map_err(|error| {
+        text_file::read(&path).map_err(|error| {
             LoadError::Missing(format!("could not read file \"{}\": {error}", path.display()))
         })
     }
@@ -89,8 +89,8 @@ impl ShareDir {
     }
 }
 
-fn parse_manifest(text: &str) -> Result<Manifest, serde_yaml_ng::Error> {
-    let file: ManifestFile = serde_yaml_ng::from_str(text)?;
+fn parse_manifest(text: &str) -> Result<Manifest, serde_saphyr::Error> {
+    let file: ManifestFile = text_file::parse_yaml(text)?;
     let service = |entry: ServiceEntry| ServiceManifest {
         name: entry.name,
         description: entry.description.unwrap_or_default(),

@@ -3,50 +3,59 @@
 //! ```text
 //!   age-encryption.org/v1
 //!   -> X25519 …            the random key of this file, wrapped for one recipient
-//!   -> basalt-summary …    the payload's hash and the summary, which other programs ignore
+//!   -> basalt-summary      the summary, which other programs ignore
+//!   -> basalt-length …     the length of the payload, which reveals a truncation without a key
 //!   --- MAC
-//!   the payload: a nonce, and the object in ChaCha20-Poly1305 chunks
+//!   the payload: a nonce, and the object in encrypted chunks
 //! ```
 //!
-//! `age-core` provides the stanzas and the key wrapping, `x25519-dalek` the key agreement, and
-//! `ring` the bulk encryption. Each command is also a recipient of its own objects, with a key that
-//! it never stores, so that it can resume after a failure without the user's identity.
+//! Each command is also a recipient of its own objects, with a key that it never stores, so that it
+//! can resume after a failure without the user's identity.
 
+#![expect(
+    deprecated,
+    reason = "the library prefers a newer kind of key to the X25519 keys of users"
+)]
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::io::{Read, Write};
 use std::path::PathBuf;
 
-use age_core::format::{FILE_KEY_BYTES, Stanza, read, write};
-use age_core::primitives::{aead_decrypt, aead_encrypt, hkdf};
-use age_core::secrecy::ExposeSecret as _;
+use age::secrecy::ExposeSecret as _;
+use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient, x25519};
+use age_core::format::{FileKey, Stanza};
 use anyhow::{Context, Result, ensure};
 use basalt_core::backup::environment::{Cipher, Decrypted};
 use basalt_core::base::wire_struct;
 use basalt_net::tokio_platform::fresh_seed;
+use basalt_plugin_host::text_file;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use bech32::{Bech32, Hrp};
 use bytes::Bytes;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
-use ring::{digest, hmac};
-use x25519_dalek::{PublicKey, SharedSecret, StaticSecret};
+use sha2::{Digest, Sha256};
+use x25519_dalek::{PublicKey, StaticSecret};
 
-const VERSION_LINE: &[u8] = b"age-encryption.org/v1\n";
-const MAC_TAG: &[u8] = b"---";
-const X25519_TAG: &str = "X25519";
 const SUMMARY_TAG: &str = "basalt-summary";
+const LENGTH_TAG: &str = "basalt-length";
+/// The size of the payload's nonce, of one of its chunks, and of the tag that authenticates that.
 const NONCE_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 64 << 10;
+const TAG_BYTES: usize = 16;
 /// The maximum number of recipients. It limits the work that a forged header can cause.
 const RECIPIENTS_MAX: usize = 64;
-/// The sizes of the starts of a file that have the stanzas of a few recipients, and of all.
-pub const HEADER_PREFIX_BYTES: [u64; 2] = [512, 8 << 10];
+/// The sizes of the starts of a file that have a usual header, and any header.
+pub const HEADER_PREFIX_BYTES: [u64; 2] = [4 << 10, 1 << 20];
 
 /// The keys of one command, or of one task in an instance.
 pub struct Keys {
     /// The user's recipients as text, sorted.
     names: Vec<String>,
-    /// The user's recipients, and the command itself.
-    recipients: Vec<PublicKey>,
-    /// The user's identities, and the command's own.
-    identities: Vec<StaticSecret>,
+    /// The command itself, and the user's recipients.
+    recipients: Vec<x25519::Recipient>,
+    /// The command's own identity, and the user's.
+    identities: Vec<x25519::Identity>,
     /// The key of the only file to decrypt, in an instance.
     file_key: Option<Bytes>,
 }
@@ -61,14 +70,19 @@ pub struct ObjectKeys {
 
 wire_struct!(ObjectKeys { names, recipients, file_key });
 
-/// The parts of an age file.
-struct File<'a> {
-    stanzas: Vec<Stanza>,
-    /// The part of the header that `mac` covers.
-    header: &'a [u8],
-    mac: Vec<u8>,
-    payload: &'a [u8],
+/// The stanzas that every reader of a file can use. The library adds them as those of a recipient.
+struct PublicStanzas<'a> {
+    summary: &'a [u8],
+    /// The size of the encrypted chunks.
+    length: usize,
 }
+
+/// An identity that matches nothing, and keeps the stanzas of the header that it is tried on.
+#[derive(Default)]
+struct HeaderReader(RefCell<Vec<Stanza>>);
+
+/// An identity that knows the key of a file. The library checks it against the header's MAC.
+struct KnownKey<'a>(&'a [u8]);
 
 impl Keys {
     /// Returns keys that encrypt for `recipients`, unless that is empty, and decrypt with the
@@ -81,16 +95,14 @@ impl Keys {
             recipients.len() <= RECIPIENTS_MAX,
             "at most {RECIPIENTS_MAX} recipients are allowed"
         );
-        let own = StaticSecret::from(fresh_seed());
+        let own = x25519::Identity::generate();
         let mut names: Vec<String> = recipients.iter().map(|key| key.to_lowercase()).collect();
         names.sort();
         names.dedup();
-        let mut public_keys = vec![PublicKey::from(&own)];
+        let mut recipients = vec![own.to_public()];
         for name in &names {
-            let key = decode_key(name, "age").map(PublicKey::from);
-            // Anyone could compute the secret that is shared with a point of low order.
-            let key = key.filter(|key| own.diffie_hellman(key).was_contributory());
-            public_keys.push(key.context("--recipient must be an X25519 public key, as age1...")?);
+            let key = name.parse().ok().filter(is_usable);
+            recipients.push(key.context("--recipient must be an X25519 public key, as age1...")?);
         }
         let mut identities = vec![own];
         for path in identity_files {
@@ -98,24 +110,27 @@ impl Keys {
                 !path.to_string_lossy().contains("AGE-SECRET-KEY-1"),
                 "--identity takes the path of a key file, not the key itself"
             );
-            let read = std::fs::read_to_string(path).map_err(Into::into).and_then(parse_identities);
+            let read = text_file::read(path).map_err(Into::into).and_then(parse_identities);
             identities.extend(read.with_context(|| format!("--identity {}", path.display()))?);
         }
-        Ok(Keys { names, recipients: public_keys, identities, file_key: None })
+        Ok(Keys { names, recipients, identities, file_key: None })
     }
 
     /// Returns the keys that an instance has been given for one object, or `None` if they are
     /// invalid.
     pub fn for_object(keys: ObjectKeys) -> Option<Keys> {
         let ObjectKeys { names, recipients, file_key } = keys;
-        let parse = |key: &Bytes| <[u8; 32]>::try_from(&key[..]).ok().map(PublicKey::from);
+        let parse = |key: &Bytes| {
+            let text = bech32::encode::<Bech32>(Hrp::parse_unchecked("age"), key).ok()?;
+            text.parse().ok().filter(is_usable)
+        };
         let recipients = recipients.iter().map(parse).collect::<Option<Vec<_>>>()?;
         Some(Keys { names, recipients, identities: Vec::new(), file_key })
     }
 
     /// Returns the keys with which another process can encrypt objects as this one does.
     pub fn public_part(&self) -> ObjectKeys {
-        let encode = |key: &PublicKey| Bytes::copy_from_slice(key.as_bytes());
+        let encode = |key| Bytes::copy_from_slice(&point_of(key));
         let recipients = self.recipients.iter().map(encode).collect();
         ObjectKeys { names: self.names.clone(), recipients, file_key: None }
     }
@@ -125,26 +140,17 @@ impl Keys {
         self.identities.len() > 1
     }
 
-    /// Returns the key of the file that begins with `prefix`, or `None` if no identity is among the
-    /// recipients there.
+    /// Returns the key of the file that begins with `prefix`, or `None` if that lacks a part of the
+    /// header or no identity is among the recipients.
     pub fn file_key(&self, prefix: &[u8]) -> Option<Bytes> {
-        self.unwrap_file_key(&read_stanzas(prefix)?.0).map(Bytes::from)
+        self.unwrap_file_key(&read_header(prefix)?.0)
     }
 
     /// Returns the key of a file with `stanzas`, or `None` if no identity is among its recipients.
-    fn unwrap_file_key(&self, stanzas: &[Stanza]) -> Option<Vec<u8>> {
-        let mut stanzas = stanzas.iter().filter(|stanza| stanza.tag == X25519_TAG);
-        stanzas.find_map(|stanza| {
-            let [share] = stanza.args.as_slice() else { return None };
-            let share = PublicKey::from(<[u8; 32]>::try_from(BASE64.decode(share).ok()?).ok()?);
-            self.identities.iter().find_map(|identity| {
-                let secret = Some(identity.diffie_hellman(&share));
-                let secret = secret.filter(SharedSecret::was_contributory)?;
-                let key = wrapping_key(&share, &PublicKey::from(identity), &secret);
-                let file_key = aead_decrypt(&key, FILE_KEY_BYTES, &stanza.body).ok()?;
-                Some(file_key.expose_secret().to_vec())
-            })
-        })
+    fn unwrap_file_key(&self, stanzas: &[Stanza]) -> Option<Bytes> {
+        let stanzas = &stanzas[..stanzas.len().min(RECIPIENTS_MAX + 1)];
+        let key = self.identities.iter().find_map(|own| own.unwrap_stanzas(stanzas)?.ok())?;
+        Some(Bytes::copy_from_slice(key.expose_secret()))
     }
 }
 
@@ -155,139 +161,100 @@ impl Cipher for Keys {
 
     fn encrypt(&self, object: &[u8], summary: &[u8]) -> Bytes {
         assert!(!object.is_empty(), "an object has a header");
-        let random = fresh_seed();
-        let (file_key, nonce) = random.split_at(FILE_KEY_BYTES);
-        let (key, chunks) = (payload_key(file_key, nonce), object.chunks(CHUNK_BYTES));
-        let count = chunks.len();
-        // The spare room usually lets the header be inserted without a second buffer.
-        let mut file = Vec::with_capacity(object.len() + count * MAX_TAG_LEN + CHUNK_BYTES);
-        file.extend_from_slice(nonce);
-        for (number, chunk) in chunks.enumerate() {
-            let (start, nonce) = (file.len(), chunk_nonce(number, count));
-            file.extend_from_slice(chunk);
-            let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut file[start..]);
-            file.extend_from_slice(tag.expect("a chunk is within the cipher's limit").as_ref());
-        }
-
-        let mut header = VERSION_LINE.to_vec();
-        for recipient in &self.recipients {
-            let ephemeral = StaticSecret::from(fresh_seed());
-            let share = PublicKey::from(&ephemeral);
-            let key = wrapping_key(&share, recipient, &ephemeral.diffie_hellman(recipient));
-            let share = BASE64.encode(share.as_bytes());
-            append_stanza(&mut header, X25519_TAG, &[&share], &aead_encrypt(&key, file_key));
-        }
-        // Without the hash, a command that has no key would continue a truncated backup.
-        let hash = (!summary.is_empty()).then(|| payload_hash(&file));
-        append_stanza(&mut header, SUMMARY_TAG, hash.as_deref().as_slice(), summary);
-        header.extend_from_slice(MAC_TAG);
-        let mac = BASE64.encode(hmac::sign(&header_key(file_key), &header));
-        header.extend_from_slice(format!(" {mac}\n").as_bytes());
-        file.splice(0..0, header);
-        file.into()
+        let length = object.len() + object.len().div_ceil(CHUNK_BYTES) * TAG_BYTES;
+        let public = PublicStanzas { summary, length };
+        let recipients = self.recipients.iter().map(|key| key as &dyn Recipient);
+        let encryptor = Encryptor::with_recipients(recipients.chain([&public as &dyn Recipient]));
+        let encryptor = encryptor.expect("X25519 recipients can be combined");
+        let write = || {
+            let mut writer = encryptor.wrap_output(Vec::with_capacity(length + CHUNK_BYTES))?;
+            writer.write_all(object)?;
+            writer.finish()
+        };
+        write().expect("a vector has no size limit").into()
     }
 
     fn decrypt(&self, file: &[u8]) -> Option<Decrypted> {
-        let file = File::parse(file)?;
-        let granted = self.file_key.as_ref().map(|key| key.to_vec());
-        let Some(file_key) = granted.or_else(|| self.unwrap_file_key(&file.stanzas)) else {
-            let summary = file.stanzas.into_iter().find(|stanza| stanza.tag == SUMMARY_TAG);
-            let (hashes, body) = summary.map(|found| (found.args, found.body)).unwrap_or_default();
-            let is_intact = hashes.first().is_none_or(|hash| *hash == payload_hash(file.payload));
-            return is_intact.then(|| Decrypted::Summary(body.into()));
+        let (stanzas, chunks) = read_header(file)?;
+        let Some(key) = self.file_key.clone().or_else(|| self.unwrap_file_key(&stanzas)) else {
+            let find = |tag: &str| stanzas.iter().find(|stanza| stanza.tag == tag);
+            // Without this check, a command that has no key would continue a truncated backup.
+            let is_whole = match (find(LENGTH_TAG), find(SUMMARY_TAG)) {
+                (Some(length), _) => length.args == [chunks.len().to_string()],
+                // The summary in a backup of release 0.2 or 0.3 has a hash of the payload instead.
+                (None, summary) => summary.and_then(|of| of.args.first()).is_none_or(|hash| {
+                    let payload = &file[file.len() - chunks.len() - NONCE_BYTES..];
+                    *hash == BASE64.encode(Sha256::digest(payload))
+                }),
+            };
+            let summary = find(SUMMARY_TAG).map(|stanza| stanza.body.clone()).unwrap_or_default();
+            return is_whole.then(|| Decrypted::Summary(summary.into()));
         };
-        hmac::verify(&header_key(&file_key), file.header, &file.mac).ok()?;
-        let (nonce, payload) = file.payload.split_at_checked(NONCE_BYTES)?;
-        let (key, chunks) =
-            (payload_key(&file_key, nonce), payload.chunks(CHUNK_BYTES + MAX_TAG_LEN));
-        let (count, mut object) = (chunks.len(), Vec::with_capacity(payload.len()));
-        for (number, chunk) in chunks.enumerate() {
-            let (start, nonce) = (object.len(), chunk_nonce(number, count));
-            object.extend_from_slice(chunk);
-            let len = key.open_in_place(nonce, Aad::empty(), &mut object[start..]).ok()?.len();
-            object.truncate(start + len);
-        }
-        (count > 0).then(|| Decrypted::Object(object.into()))
+        let identities = [&KnownKey(&key) as &dyn Identity];
+        let mut reader =
+            Decryptor::new_buffered(file).ok()?.decrypt(identities.into_iter()).ok()?;
+        let mut object = Vec::with_capacity(chunks.len());
+        reader.read_to_end(&mut object).ok()?;
+        Some(Decrypted::Object(object.into()))
     }
 }
 
-impl File<'_> {
-    /// Splits `bytes`, or returns `None` if their header is malformed.
-    fn parse(bytes: &[u8]) -> Option<File<'_>> {
-        let (stanzas, rest) = read_stanzas(bytes)?;
-        let rest = rest.strip_prefix(MAC_TAG)?;
-        let header = &bytes[..bytes.len() - rest.len()];
-        let mut parts = rest.strip_prefix(b" ")?.splitn(2, |byte| *byte == b'\n');
-        let mac = BASE64.decode(parts.next()?).ok()?;
-        Some(File { stanzas, header, mac, payload: parts.next()? })
+impl Recipient for PublicStanzas<'_> {
+    fn wrap_file_key(&self, _: &FileKey) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
+        let (body, args) = (self.summary.to_vec(), vec![self.length.to_string()]);
+        let summary = Stanza { tag: SUMMARY_TAG.to_owned(), args: Vec::new(), body };
+        let length = Stanza { tag: LENGTH_TAG.to_owned(), args, body: Vec::new() };
+        Ok((vec![summary, length], HashSet::new()))
     }
 }
 
-/// Returns the valid stanzas at the start of `file` and the bytes after them, or `None` if it is
-/// not an age file.
-fn read_stanzas(file: &[u8]) -> Option<(Vec<Stanza>, &[u8])> {
-    let (mut rest, mut stanzas) = (file.strip_prefix(VERSION_LINE)?, Vec::new());
-    while !rest.starts_with(MAC_TAG)
-        && stanzas.len() < RECIPIENTS_MAX + 2
-        && let Ok((after, stanza)) = read::age_stanza(rest)
-    {
-        stanzas.push(Stanza::from(stanza));
-        rest = after;
+impl Identity for HeaderReader {
+    fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
+        let (tag, args, body) = (stanza.tag.clone(), stanza.args.clone(), stanza.body.clone());
+        self.0.borrow_mut().push(Stanza { tag, args, body });
+        None
     }
-    Some((stanzas, rest))
+}
+
+impl Identity for KnownKey<'_> {
+    fn unwrap_stanza(&self, _: &Stanza) -> Option<Result<FileKey, DecryptError>> {
+        Some(Ok(FileKey::new(Box::new(self.0.try_into().ok()?))))
+    }
+}
+
+/// Returns the stanzas of `file` and its encrypted chunks, or `None` if its header is malformed.
+fn read_header(mut file: &[u8]) -> Option<(Vec<Stanza>, &[u8])> {
+    let header = HeaderReader::default();
+    drop(Decryptor::new_buffered(&mut file).ok()?.decrypt([&header as &dyn Identity].into_iter()));
+    Some((header.0.into_inner(), file))
 }
 
 /// Parses a file that `age-keygen` has written.
-fn parse_identities(text: String) -> Result<Vec<StaticSecret>> {
+fn parse_identities(text: String) -> Result<Vec<x25519::Identity>> {
     let mut identities = Vec::new();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if !line.is_empty() && !line.starts_with('#') {
-            let key = decode_key(line, "age-secret-key-").with_context(|| {
+            identities.push(line.to_uppercase().parse().ok().with_context(|| {
                 format!("line {number} is not an X25519 identity, as AGE-SECRET-KEY-1...")
-            })?;
-            identities.push(StaticSecret::from(key));
+            })?);
         }
     }
     ensure!(!identities.is_empty(), "the file contains no identity");
     Ok(identities)
 }
 
-/// Decodes a Bech32 key, or returns `None` unless it has a valid checksum and the prefix `kind`.
-fn decode_key(text: &str, kind: &str) -> Option<[u8; 32]> {
-    let (prefix, key) = bech32::decode(text).ok()?;
-    key.try_into().ok().filter(|_| prefix.to_lowercase() == kind)
+/// Returns the bytes of the public key `recipient`.
+fn point_of(recipient: &x25519::Recipient) -> [u8; 32] {
+    let point =
+        bech32::decode(&recipient.to_string()).ok().and_then(|(_, key)| key.try_into().ok());
+    point.expect("a recipient displays as its key")
 }
 
-fn append_stanza(header: &mut Vec<u8>, tag: &str, arguments: &[&str], body: &[u8]) {
-    let append = write::age_stanza::<Vec<u8>, &str>(tag, arguments, body);
-    *header = append(std::mem::take(header).into()).expect("a vector has no size limit").write;
-}
-
-fn wrapping_key(share: &PublicKey, recipient: &PublicKey, secret: &SharedSecret) -> [u8; 32] {
-    let salt = [share.to_bytes(), recipient.to_bytes()].concat();
-    hkdf(&salt, b"age-encryption.org/v1/X25519", secret.as_bytes())
-}
-
-fn payload_hash(payload: &[u8]) -> String {
-    BASE64.encode(digest::digest(&digest::SHA256, payload))
-}
-
-fn header_key(file_key: &[u8]) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, &hkdf(&[], b"header", file_key))
-}
-
-fn payload_key(file_key: &[u8], nonce: &[u8]) -> LessSafeKey {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, &hkdf(nonce, b"payload", file_key));
-    LessSafeKey::new(key.expect("the key has 32 bytes"))
-}
-
-/// Returns the nonce of the chunk `number`, from 0, among `count`. It marks the last chunk, so that
-/// a truncated file is detected.
-fn chunk_nonce(number: usize, count: usize) -> Nonce {
-    let mut nonce = [0; 12];
-    nonce[3..11].copy_from_slice(&(number as u64).to_be_bytes());
-    nonce[11] = u8::from(number + 1 == count);
-    Nonce::assume_unique_for_key(nonce)
+/// Returns `false` for a point of low order, whose shared secret anyone could compute. The library
+/// would panic for it.
+fn is_usable(recipient: &x25519::Recipient) -> bool {
+    let point = PublicKey::from(point_of(recipient));
+    StaticSecret::from(fresh_seed()).diffie_hellman(&point).was_contributory()
 }
 
 #[cfg(test)]
@@ -315,7 +282,7 @@ mod tests {
         let writer = Keys::for_object(command.public_part()).unwrap();
         let [first, second] = [b"one", b"two"].map(|object| writer.encrypt(object, b""));
         assert_eq!(writer.decrypt(&first), Some(Decrypted::Summary(Bytes::new())));
-        let file_key = command.file_key(&first[..130]);
+        let file_key = command.file_key(&first[..first.len() - 1]);
         let reader = Keys::for_object(ObjectKeys { file_key, ..command.public_part() }).unwrap();
         assert_eq!(reader.decrypt(&first), Some(Decrypted::Object("one".into())));
         assert_eq!(reader.decrypt(&second), None);
@@ -332,7 +299,7 @@ mod tests {
             assert!(!is_accepted(&changed) && !is_accepted(&file[..at]), "byte {at}");
         }
         let long = keys.encrypt(&vec![7; 2 * CHUNK_BYTES], b"");
-        assert!(!is_accepted(&long[..long.len() - CHUNK_BYTES - MAX_TAG_LEN]));
+        assert!(!is_accepted(&long[..long.len() - CHUNK_BYTES - TAG_BYTES]));
     }
 
     #[test]

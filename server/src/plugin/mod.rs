@@ -43,7 +43,8 @@ pub fn run(command: PluginCommand) -> Result<ExitCode> {
 }
 
 fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    basalt_plugin_host::text_file::read(path)
+        .with_context(|| format!("cannot read {}", path.display()))
 }
 
 fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
@@ -89,7 +90,7 @@ fn configure(name: &str, version: &str, file: &Path, connect: &str) -> Result<St
     let is_part = |c: char| c.is_ascii_alphanumeric() || ".-+".contains(c);
     anyhow::ensure!(version.chars().all(is_part), "invalid version \"{version}\"");
     let services: BTreeMap<String, Config> =
-        serde_yaml_ng::from_str(&read(file)?).with_context(|| {
+        basalt_plugin_host::text_file::parse_yaml(&read(file)?).with_context(|| {
             format!("{} must have the form SERVICE: {{KEY: VALUE}}", file.display())
         })?;
     let mut connection = Connection::open(Target::from_socket_or_url(connect)?)?;

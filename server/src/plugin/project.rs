@@ -1,6 +1,7 @@
 //! The Cargo project of a plugin.
 
 use std::env::consts::{ARCH, DLL_SUFFIX, OS};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -9,6 +10,9 @@ use basalt_core::base::SqlError;
 use basalt_core::plugin::LoadError;
 use basalt_plugin_host::ShareDir;
 use basalt_plugin_package::{Project, copy_tree};
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use serde_json::Value;
 
 /// The files of a new project. `@NAME@` and `@SDK@` are replaced.
@@ -161,14 +165,13 @@ impl Built {
     pub fn pack(&self) -> Result<PathBuf> {
         let Built { name, version, share_dir } = self;
         let archive = share_dir.with_file_name(format!("{name}_{version}-{OS}_{ARCH}.tar.gz"));
-        output_of(
-            Command::new("tar")
-                .arg("-czf")
-                .arg(&archive)
-                .arg("-C")
-                .arg(share_dir)
-                .arg(format!("{name}/{version}")),
-        )?;
+        let write = || {
+            let file = GzEncoder::new(File::create(&archive)?, Compression::default());
+            let (mut builder, directory) = (tar::Builder::new(file), Path::new(name).join(version));
+            builder.append_dir_all(&directory, share_dir.join(&directory))?;
+            builder.into_inner()?.finish()
+        };
+        write().with_context(|| format!("cannot write {}", archive.display()))?;
         Ok(archive)
     }
 }
@@ -181,7 +184,10 @@ pub fn import(path: &Path, name: &str, share_dir: &Path, is_release: bool) -> Re
         let built = build(path, is_release)?;
         (built.share_dir, Some(built.version))
     } else {
-        output_of(Command::new("tar").arg("-xzf").arg(path).arg("-C").arg(unpacked.path()))?;
+        let unpack = |file| tar::Archive::new(MultiGzDecoder::new(file)).unpack(unpacked.path());
+        File::open(path)
+            .and_then(unpack)
+            .with_context(|| format!("cannot unpack {}", path.display()))?;
         let mut versions =
             std::fs::read_dir(unpacked.path().join(name)).into_iter().flatten().flatten();
         let version = versions.next().filter(|_| versions.next().is_none());

@@ -2,14 +2,15 @@
 //! settings.
 
 use anyhow::{Context, Result, bail};
-use serde_yaml_ng::Value;
+use basalt_plugin_host::text_file::parse_yaml;
+use serde_json::Value;
 
 use super::{Setting, Values, tiers};
 
 /// Parses the YAML `text` of the configuration file `name`. A `null` value leaves its setting
 /// unset, and an unknown key is an error.
 pub fn values(name: &str, text: &str) -> Result<Values> {
-    let root: Value = serde_yaml_ng::from_str(text)?;
+    let root: Value = parse_yaml(text)?;
     let mut values = Values::default();
     flatten("", &root, &mut |path, setting, text| {
         values.set(setting.name, text, format!("{path} in {name}"));
@@ -23,8 +24,7 @@ pub fn override_values(text: &str) -> Result<Values> {
     let Some((path, value)) = text.split_once('=') else {
         bail!("-c {text}: expected PATH=VALUE, for example instance.memory=2G");
     };
-    let value: Value =
-        serde_yaml_ng::from_str(value).with_context(|| format!("-c {path}: not a YAML value"))?;
+    let value: Value = parse_yaml(value).with_context(|| format!("-c {path}: not a YAML value"))?;
     let mut values = Values::default();
     flatten(path, &value, &mut |path, setting, text| {
         values.set(setting.name, text, format!("-c {path}"));
@@ -43,7 +43,7 @@ fn flatten(
         path.strip_prefix(tiers::PATH).filter(|at| at.is_empty() || at.starts_with('.'));
     if let Some((keys, setting)) = below_tiers.zip(Setting::from_file_path(tiers::PATH)) {
         if !keys.is_empty() || !value.is_null() {
-            visit(path, setting, tiers::nest(keys, value)?);
+            visit(path, setting, tiers::nest(keys, value));
         }
         return Ok(());
     }
@@ -53,7 +53,7 @@ fn flatten(
         }
         return Ok(());
     }
-    let Value::Mapping(mapping) = value else {
+    let Value::Object(mapping) = value else {
         // An empty section or an empty file parses as null.
         if value.is_null() && matches!(path, "" | "cluster" | "instance") {
             return Ok(());
@@ -64,8 +64,7 @@ fn flatten(
         bail!("unknown key {path}");
     };
     for (key, value) in mapping {
-        let key = scalar(path, key)?.unwrap_or_default();
-        let path = if path.is_empty() { key } else { format!("{path}.{key}") };
+        let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
         flatten(&path, value, visit)?;
     }
     Ok(())
@@ -76,16 +75,15 @@ fn flatten(
 /// the key `path`.
 fn flat_text(path: &str, value: &Value) -> Result<Option<String>> {
     match value {
-        Value::Sequence(items) => {
+        Value::Array(items) => {
             let items: Result<Vec<_>> =
                 items.iter().map(|item| Ok(scalar(path, item)?.unwrap_or_default())).collect();
             Ok(Some(items?.join(",")))
         }
-        Value::Mapping(entries) => {
+        Value::Object(entries) => {
             let mut pairs = Vec::new();
             for (key, value) in entries {
-                let (key, value) = (scalar(path, key)?, scalar(path, value)?);
-                pairs.push(format!("{}={}", key.unwrap_or_default(), value.unwrap_or_default()));
+                pairs.push(format!("{key}={}", scalar(path, value)?.unwrap_or_default()));
             }
             Ok(Some(pairs.join(",")))
         }
@@ -123,7 +121,7 @@ instance:
 ";
         let values = values("f.yaml", text).unwrap();
         let text = |name: &str| values.get(name).map(|given| given.text.as_str());
-        assert_eq!(text("tiers"), Some("default:\n  replication_factor: 3\n"));
+        assert_eq!(text("tiers"), Some(r#"{"default":{"replication_factor":3}}"#));
         assert_eq!(text("listen"), Some(":3301"));
         assert_eq!(text("data-dir"), Some("/data"));
         assert_eq!(text("peer"), Some("a:1,b:2"));

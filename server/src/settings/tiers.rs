@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
-use serde_yaml_ng::Value;
+use basalt_plugin_host::text_file::parse_yaml;
+use serde_json::{Value, json};
 
 use super::RawValue;
 
@@ -13,15 +14,16 @@ pub const PATH: &str = "cluster.tier";
 
 /// Parses the definitions in `text`. A tier without keys has the defaults.
 pub fn parse(text: &str) -> Result<TierDefinitions> {
-    let tiers: BTreeMap<String, Option<TierDefinition>> = serde_yaml_ng::from_str(text)?;
+    let tiers: BTreeMap<String, Option<TierDefinition>> = parse_yaml(text)?;
     Ok(tiers.into_iter().map(|(name, tier)| (name, tier.unwrap_or_default())).collect())
 }
 
 /// Returns the text of the setting that has only `value`, at the dotted `keys` below [`PATH`].
-pub fn nest(keys: &str, value: &Value) -> Result<String> {
-    let wrap = |inner, key: &str| Value::Mapping([(key.into(), inner)].into_iter().collect());
+/// It is JSON, which is a subset of YAML.
+pub fn nest(keys: &str, value: &Value) -> String {
+    let wrap = |inner: Value, key: &str| json!({ key: inner });
     let keys = keys.rsplit('.').filter(|key| !key.is_empty());
-    Ok(serde_yaml_ng::to_string(&keys.fold(value.clone(), wrap))?)
+    keys.fold(value.clone(), wrap).to_string()
 }
 
 /// Combines the definitions of two sources key by key. An invalid source is returned unchanged, so
@@ -38,7 +40,7 @@ pub fn merge(stronger: &RawValue, weaker: &RawValue) -> RawValue {
             arbiter: own.arbiter.or(tier.arbiter),
         };
     }
-    let text = serde_yaml_ng::to_string(&tiers).expect("definitions are plain values");
+    let text = serde_json::to_string(&tiers).expect("definitions are plain values");
     RawValue { text, source: stronger.source.clone() }
 }
 

@@ -172,7 +172,11 @@ impl Shell {
             let _ = self.run_input(Input::Terminal(Box::new(Terminal::open()?)))?;
             return Ok(ExitCode::SUCCESS);
         } else {
-            let _ = self.run_input(Input::Script(Box::new(std::io::stdin().lock())))?;
+            let script = encoding_rs_io::DecodeReaderBytesBuilder::new()
+                .utf8_passthru(true)
+                .strip_bom(true)
+                .build(std::io::stdin().lock());
+            let _ = self.run_input(Input::Script(Box::new(std::io::BufReader::new(script))))?;
         }
         Ok(if self.is_disconnected {
             STATUS_CONNECTION_LOST.into()

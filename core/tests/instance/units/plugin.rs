@@ -49,7 +49,6 @@ mod migrations {
             migration.up[1].to_sql(&BTreeMap::new(), true).unwrap_err().state,
             SqlState::UndefinedObject
         );
-        assert!(Migration::parse("f", "\u{feff}-- pico.UP\n").is_ok());
         assert!(Migration::parse("f", "SELECT 1;\n-- pico.UP\n").is_err());
         assert!(Migration::parse("f", "-- pico.DOWN\nSELECT 1").is_err());
     }
