@@ -128,6 +128,11 @@ impl Identity {
         }
     }
 
+    /// Decodes an identity file of release 0.1, and fails for any other.
+    pub fn decode_release_0_1(bytes: Bytes) -> CodecResult<Identity> {
+        FileFraming { version: 1, ..FRAME }.decode(bytes, Identity::read_common_fields)
+    }
+
     fn read_common_fields(r: &mut Reader) -> CodecResult<Identity> {
         Ok(Identity {
             cluster: read_uuid(r)?,

@@ -3,6 +3,10 @@
 //! Each function takes the host's executor of disk operations, and calls it until its work is done.
 //! The host must hold the lock of the directory.
 
+mod format1;
+pub mod migration;
+mod replica_set;
+
 use std::cell::Cell;
 use std::rc::Rc;
 

@@ -55,6 +55,8 @@ pub enum Command {
     /// Complete a rolling upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
+    /// Write a backup of a stopped cluster of release 0.1 from its data directories
+    Migrate(MigrateArguments),
     /// Back up a running cluster, or list, verify or delete backups
     Backup(BackupArguments),
     /// Load a backup into a new cluster, or one of its databases into any cluster
@@ -453,6 +455,20 @@ pub struct VerifyArguments {
 }
 
 #[derive(Args, Debug)]
+pub struct MigrateArguments {
+    /// The data directories of all processes of the cluster, which are only read
+    #[arg(long, value_name = "DIR", num_args = 1.., required = true)]
+    pub data_dir: Vec<PathBuf>,
+    /// The location of the backup: a directory, or s3://BUCKET[/PREFIX]
+    #[arg(long, value_name = "LOCATION")]
+    pub to: String,
+    /// Continue without the directories of lost instances, if other replicas have their data. The
+    /// backup then lacks the commits that had reached only the lost instances
+    #[arg(long)]
+    pub allow_missing: bool,
+}
+
+#[derive(Args, Debug)]
 pub struct DetachArguments {
     /// The copied data directory, which must not be in use
     #[arg(long, value_name = "DIR")]
@@ -561,7 +577,7 @@ impl RunArguments {
         let file = match config {
             Some(path) => {
                 let name = path.display().to_string();
-                let text = std::fs::read_to_string(&path)
+                let text = basalt_plugin_host::text_file::read(&path)
                     .with_context(|| format!("cannot read configuration file {name}"))?;
                 Some((name, text))
             }

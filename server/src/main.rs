@@ -89,6 +89,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         },
         Command::Debug(DebugCommand::Bundle(arguments)) => debug_bundle::run(&arguments),
         Command::Upgrade(command) => upgrade::run(&command),
+        Command::Migrate(arguments) => backup::run_migrate(&arguments),
         Command::Backup(arguments) => backup::run_backup(arguments),
         Command::Restore(arguments) => backup::run_restore(arguments),
         Command::Advise(arguments) => advise::run(&arguments),

@@ -1,7 +1,7 @@
 """Starts the crashed cluster, and restores the backups, that each format has left in tests/formats.
 
-All must give the answers that the recording server gave, except that the cluster of release 0.1
-must be refused. With BASALT_RECORD_FORMATS=1, the current format is recorded first.
+All must give the answers that the recording server gave. The cluster of release 0.1 does so through
+`basalt migrate`. With BASALT_RECORD_FORMATS=1, the current format is recorded first.
 """
 
 import contextlib
@@ -10,6 +10,7 @@ import os
 import pathlib
 import re
 import shutil
+import subprocess
 import tarfile
 import threading
 import time
@@ -18,13 +19,14 @@ import psycopg
 import pytest
 
 from tests.cluster.test_backup import basalt, empty_cluster, sockets
-from tests.harness.cluster import Cluster
-from tests.harness.paths import ROOT
+from tests.harness.cluster import PASSWORD, USER, Cluster
+from tests.harness.paths import ROOT, server_binary
 from tests.harness.plugins import install_testbed
 from tests.harness.process import run
 from tests.harness.replication import connect, make_superuser, rows, value, wait_for
 
 FORMATS = ROOT / "tests" / "formats"
+VERSIONS = sorted(archive.parent.name for archive in FORMATS.glob("*/cluster.tar.xz"))
 FLAGS = ["--tiers", "{default: {bucket_count: 30}}", "--memory", "128M"]
 TABLES = "every_type every_type_cold currency account event_old event_new rich total undecided"
 INDEXED_COLUMNS = """
@@ -199,44 +201,78 @@ def record(scratch):
         )  # fmt: skip
 
 
-@pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    """Returns the unpacked files and the expected answers of each format."""
+@pytest.fixture(scope="module", autouse=True)
+def record_if_requested(tmp_path_factory):
     if os.environ.get("BASALT_RECORD_FORMATS"):
         record(tmp_path_factory.mktemp("record"))
         record_history(tmp_path_factory.mktemp("record"))
-    found = []
-    for archive in sorted(FORMATS.glob("*/cluster.tar.xz")):
-        files = tmp_path_factory.mktemp("format")
-        with tarfile.open(archive) as tar:
-            tar.extractall(files)
-        found.append((files, json.loads(archive.with_name("answers.json").read_text())))
-    assert found
-    return found
 
 
-@pytest.mark.parametrize("position", [-2, -1], ids=["previous", "current"])
-def test_crashed_cluster_of_a_supported_format_recovers(releases, position):
-    files, expected = releases[position]
+def unpack_cluster(version, files):
+    """Unpacks the directories and the backup of `version`, and returns their answers."""
+    with tarfile.open(FORMATS / version / "cluster.tar.xz") as tar:
+        tar.extractall(files)
+    return json.loads((FORMATS / version / "answers.json").read_text())
+
+
+def wait_for_rebuilt_indexes(node):
+    """Waits for the rebuilds, with which the transaction of `answers` could conflict."""
+    peer = ["--peer", node.peer, "--cluster-secret-file", node.secret]
+    wait_for(lambda: "indexes of an earlier release" not in basalt("status", *peer))
+
+
+@pytest.mark.parametrize("version", VERSIONS[1:])
+def test_crashed_cluster_recovers(version, tmp_path):
+    expected = unpack_cluster(version, tmp_path)
     cluster = Cluster(3, factor=1)
     try:
         for node in cluster.nodes:
-            node.directory, node.secret = files / f"i{node.number}", files / "cluster.secret"
+            node.directory, node.secret = tmp_path / f"i{node.number}", tmp_path / "cluster.secret"
             node.peer = ",".join(f"127.0.0.1:{peer.port}" for peer in cluster.nodes)
             node.start()
         for node in cluster.nodes:
             node.wait_ready(60)
         cluster.wait_balanced()
-        assert answers(cluster.nodes[-1]) == expected
+        last = cluster.nodes[-1]
+        assert answers(last) == expected
+        basalt("upgrade", "finalize", "--peer", last.peer, "--cluster-secret-file", last.secret)
+        wait_for_rebuilt_indexes(last)
+        assert answers(last) == expected
     finally:
         cluster.__exit__()
 
 
-def test_backups_of_all_releases_are_restored(releases):
-    for files, expected in releases:
-        with empty_cluster() as target:
-            basalt("restore", "--from", files / "backup", *sockets(target))
-            assert answers(target.live()) == expected
+def check_restore(location, expected):
+    with empty_cluster() as target:
+        basalt("restore", "--from", location, *sockets(target))
+        wait_for_rebuilt_indexes(target.live())
+        assert answers(target.live()) == expected
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_backup_is_restored(version, tmp_path):
+    check_restore(tmp_path / "backup", unpack_cluster(version, tmp_path))
+
+
+def test_encrypted_backup_of_release_0_3_is_restored_and_its_index_rebuilt(tmp_path):
+    with tarfile.open(FORMATS / "4" / "encrypted.tar.xz") as tar:
+        tar.extractall(tmp_path)
+    location = tmp_path / "backup"
+    assert "damaged" not in basalt("backup", "list", "--from", location)
+    with empty_cluster() as target:
+        basalt("restore", "--from", location, "--identity", tmp_path / "key", *sockets(target))
+        target.live().admin(f"CREATE USER {USER} PASSWORD '{PASSWORD}' SUPERUSER;\n")
+        with connect(target.live()) as db:
+            assert value(db, "SELECT count(*) FROM note WHERE text = md5(id::text)") == 501
+            # The index has the whole text for this row, as release 0.3 computed it.
+            query = "SELECT id FROM note WHERE right(text, length) = ''"
+            db.execute("SET enable_seqscan = off")
+            assert db.execute(query).fetchall() == [(0,)]
+            wait_for(lambda: "note_right_idx" in str(db.execute(f"EXPLAIN {query}").fetchall()))
+            assert db.execute(query).fetchall() == [(0,)]
+    last = max(location.glob("*/data-*"))
+    last.write_bytes(last.read_bytes()[:-1])
+    assert "damaged" in basalt("backup", "list", "--from", location)
 
 
 def prepare_history(version, scratch, target):
@@ -256,17 +292,16 @@ def prepare_history(version, scratch, target):
     return expected
 
 
-@pytest.mark.usefixtures("releases")
-@pytest.mark.parametrize("version", sorted(path.name for path in FORMATS.iterdir()))
+@pytest.mark.parametrize("version", VERSIONS)
 def test_incremental_backup_is_restored(version, tmp_path):
     with empty_cluster() as target:
         expected = prepare_history(version, tmp_path, target)
         basalt("restore", "--from", tmp_path / "history", *sockets(target))
+        wait_for_rebuilt_indexes(target.live())
         assert history_answers(target.live()) == expected
 
 
-@pytest.mark.usefixtures("releases")
-@pytest.mark.parametrize("version", sorted(path.name for path in FORMATS.iterdir()))
+@pytest.mark.parametrize("version", VERSIONS)
 def test_databases_of_an_incremental_backup_are_restored_one_by_one(version, tmp_path):
     with Cluster(1) as target:
         make_superuser(target)
@@ -278,19 +313,56 @@ def test_databases_of_an_incremental_backup_are_restored_one_by_one(version, tmp
             db.execute("DROP DATABASE basalt WITH (FORCE)")
         for name in ("basalt", "annex"):
             basalt("restore", "--from", tmp_path / "history", "--database", name, *sockets(target))
+        with connect(target.live()) as db:
+            paused = "SELECT relname FROM pg_class WHERE 'expiry_paused=true' = ANY (reloptions)"
+            assert db.execute(paused).fetchall() == ([("sample",)] if int(version) >= 4 else [])
+            db.execute("ALTER TABLE IF EXISTS lab.sample RESET (expiry_paused)")
+        wait_for_rebuilt_indexes(target.live())
         found = history_answers(target.live())
     # Roles and plugins belong to the cluster.
     shared = [query for query in expected if "pg_authid" in query or "_pico_" in query]
     assert found | dict.fromkeys(shared) == expected | dict.fromkeys(shared)
 
 
-def test_data_directory_of_release_0_1_is_refused_unchanged(releases, tmp_path):
-    files, _ = releases[0]
+def contents(files):
+    """Returns the time of the last change of each file in the instances' directories."""
+    found = (path for path in files.glob("i?/**/*") if path.is_file() and path.name != ".lock")
+    return {path: path.stat().st_mtime_ns for path in found}
 
-    def contents():
-        return {path: path.is_file() and path.stat().st_mtime_ns for path in files.rglob("*")}
 
-    before, cluster = contents(), Cluster(1)
+def test_crashed_cluster_of_release_0_1_is_migrated(tmp_path):
+    expected, location = unpack_cluster("1", tmp_path), tmp_path / "migrated"
+    before = contents(tmp_path)
+    migrate = ["migrate", "--to", location, "--data-dir", *sorted(tmp_path.glob("i?"))]
+    with subprocess.Popen([server_binary(), *migrate]) as interrupted:
+        while interrupted.poll() is None and not any(location.glob("*/data-*1")):
+            time.sleep(0.001)
+        interrupted.kill()
+    basalt(*migrate)
+    assert contents(tmp_path) == before
+    check_restore(location, expected)
+
+
+def test_migration_refuses_a_part_of_a_cluster_and_other_formats(tmp_path):
+    unpack_cluster("1", tmp_path)
+    unpack_cluster("2", tmp_path / "later")
+    location = tmp_path / "migrated"
+    for directories, flags, message in [
+        (["i1", "i3"], [], "these instances are missing: default_2_1"),
+        (["i1", "i3"], ["--allow-missing"], "lack the current data of replica set default_2"),
+        (["later/i1"], [], "no intact identity of release 0.1"),
+        (["backup"], [], "is not a data directory"),
+    ]:
+        paths = [tmp_path / name for name in directories]
+        with pytest.raises(RuntimeError, match=message):
+            basalt("migrate", "--to", location, *flags, "--data-dir", *paths)
+    assert not any(location.glob("*"))
+
+
+def test_data_directory_of_release_0_1_is_refused_unchanged(tmp_path):
+    files = tmp_path / "old"
+    unpack_cluster("1", files)
+    before, cluster = contents(files), Cluster(1)
     node = cluster.nodes[0]
     # A new cluster's secret must not replace the copy with which the old instance can restart.
     node.directory, node.secret = files / "i1", tmp_path / "cluster.secret"
@@ -298,7 +370,7 @@ def test_data_directory_of_release_0_1_is_refused_unchanged(releases, tmp_path):
     try:
         node.start()
         assert node.process.wait(20) != 0
-        assert "release 0.1, run `basalt backup`" in node.log.read_text()
-        assert contents() == before
+        assert "`basalt migrate`" in node.log.read_text()
+        assert contents(files) == before
     finally:
         cluster.__exit__()

@@ -23,6 +23,7 @@
 //! | [`archive`] | the objects of a backup; listing, verifying and deleting backups |
 //! | [`backup`], [`restore`] | the two jobs |
 //! | `compression` | the LZ4 block within an object |
+//! | [`offline`] | a backup whose stream does not come from a running cluster |
 //! | [`tasks`] | the transfer of one object |
 //! | [`worker`] | the execution of tasks on behalf of an instance |
 //!
@@ -40,6 +41,7 @@ pub mod archive;
 pub mod backup;
 mod compression;
 pub mod environment;
+pub mod offline;
 pub mod protocol;
 pub mod restore;
 pub mod tasks;

@@ -42,7 +42,7 @@ const NESTED_SINCE: FormatVersion = FormatVersion(4);
 
 /// Returns the format of the values that are nested in a frame of the format `outer`.
 fn nested_format(outer: FormatVersion) -> FormatVersion {
-    if outer >= NESTED_SINCE { outer } else { FormatVersion::BASE }
+    if outer >= NESTED_SINCE { outer } else { outer.min(FormatVersion::BASE) }
 }
 
 /// An encoder that appends fields to a growable buffer.

@@ -113,9 +113,9 @@ pub enum FormatMismatch {
     )]
     TooNew { format: FormatVersion, oldest: FormatVersion },
     #[error(
-        "the data was written by release 0.1, which cannot be upgraded in place; start the instance \
-         with release 0.1, run `basalt backup`, and load the backup into a new cluster with `basalt \
-         restore`, or use logical replication (see docs/operating/upgrades.md)"
+        "the data was written by release 0.1, which cannot be upgraded in place; write a backup \
+         of all data directories with `basalt migrate`, and load it into a new cluster with `basalt \
+         restore` (see docs/operating/upgrades.md)"
     )]
     Retired,
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct FormatVersion(pub u8);
 
 impl FormatVersion {
-    /// The format of release 0.1, of which only backups can be read.
+    /// The format of release 0.1, which only a restore and `basalt migrate` read.
     pub const RELEASE_0_1: FormatVersion = FormatVersion(1);
     /// The format of every field and variant without `#[since(n)]`. No cluster can have an older
     /// one.

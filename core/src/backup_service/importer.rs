@@ -1,7 +1,8 @@
 //! Decodes the messages of a stream, including those in a backup of release 0.1.
 //!
-//! This is the only reader of format 1 in an instance. A change to the encoding of the catalog or
-//! of rows must add its conversion here. The backups in `tests/formats/1` check the result.
+//! This is the only reader of format 1 in a running instance. A change to the encoding of the
+//! catalog or of rows must add its conversion here. The backups in `tests/formats/1` check the
+//! result.
 
 use std::sync::Arc;
 

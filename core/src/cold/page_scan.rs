@@ -30,7 +30,8 @@ pub struct PageScan {
     examined: usize,
     /// The key at which the scan has stopped because the page is full or needs the disk.
     pub last_key: Option<Bytes>,
-    wait: Option<ColdWait>,
+    /// The blocks that the scan needs in order to continue.
+    pub wait: Option<ColdWait>,
 }
 
 /// Calls `read` until its page has made progress, and loads the blocks that it needs in between.

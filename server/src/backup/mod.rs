@@ -3,6 +3,7 @@
 
 mod age;
 mod grant;
+mod migrate;
 mod report;
 mod session;
 mod store;
@@ -29,6 +30,7 @@ use crate::arguments::{
 use crate::print_stdout;
 use crate::shell::{Connection, Target, text_table};
 use age::Keys;
+pub use migrate::run_migrate;
 use session::ClusterSession;
 use store::Store;
 pub use worker::start_worker;
@@ -94,9 +96,7 @@ fn create(arguments: &BackupArguments) -> Result<()> {
         _ => Mode::Full,
     };
     let mut session = ClusterSession::open(&arguments.cluster, "basalt backup")?;
-    // Backups have all data and the password hashes, and `object_store` cannot set a file's mode.
-    let others = rustix::fs::Mode::RWXO;
-    rustix::process::umask(rustix::process::umask(others) | others);
+    hide_new_files();
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?, keys)?;
     if store.directory().is_none() {
         warn_about_overwrites(&mut store)?;
@@ -106,6 +106,13 @@ fn create(arguments: &BackupArguments) -> Result<()> {
     drop(session);
     print_stdout(&format!("Backup {} {}\n", backup.id, coverage(&backup)));
     Ok(())
+}
+
+/// Denies other users the access to the files that this process creates. Backups have all data and
+/// the password hashes, and `object_store` cannot set a file's mode.
+fn hide_new_files() {
+    let others = rustix::fs::Mode::RWXO;
+    rustix::process::umask(rustix::process::umask(others) | others);
 }
 
 /// Prints a warning if `store` ignores conditional writes. The backup can go on, because the

@@ -36,7 +36,8 @@ pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, 
     Ok(state)
 }
 
-async fn read_ring(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> {
+/// Returns the encoded state in the ring's snapshot that `reader` has opened.
+pub async fn read_ring(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> {
     let mut encoded = SnapshotMeta::from_chunk(&first_chunk(reader).await?)?.state.to_vec();
     while let Some(chunk) = reader.next_chunk().await? {
         encoded.extend_from_slice(&decode_state_part(&chunk)?);

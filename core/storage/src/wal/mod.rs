@@ -55,7 +55,7 @@ use std::collections::BTreeMap;
 pub use log::{Wal, WalEvent};
 pub use read_back::WalExtent;
 pub use record::{HardState, LogEntry, Record, SnapshotMark, WalOwner};
-pub use recover::{check, entries_after, recover};
+pub use recover::{check, entries_after, read_groups, recover};
 
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, LogIndex, Term};

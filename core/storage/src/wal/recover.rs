@@ -99,6 +99,15 @@ pub async fn check(disk: &DiskHandle, owner: WalOwner, durable: Lsn) -> Result<L
     replay.check_reaches(durable).map(|()| replay.last_lsn())
 }
 
+/// Reads the WAL of `owner` without changing it, and returns the state that [`recover`] would find.
+pub async fn read_groups(
+    disk: &DiskHandle,
+    owner: WalOwner,
+) -> Result<BTreeMap<GroupId, RecoveredGroup>, WalError> {
+    let replay = Replay::new(owner, EntryRetention::All, u64::MAX, None).read(disk).await?;
+    Ok(replay.groups.into_iter().map(|(id, group)| (id, group.finish())).collect())
+}
+
 /// Rereads the WAL and returns the state of `group` with its entries after an older snapshot
 /// `mark`. [`recover`] only returns the entries after the newest mark.
 pub async fn entries_after(
