@@ -23,7 +23,7 @@ use basalt_base::{InstanceId, wire_struct};
 use basalt_cluster::governor::CLOCK_TOLERANCE_US;
 use basalt_runtime::{Mono, Now, Wall};
 
-/// The format from which instances exchange their clocks. Before it, each uses its own.
+/// The format that added the clocks to the messages.
 pub const SINCE: FormatVersion = FormatVersion(4);
 /// The error of an instance's copy of the cluster's time at which it gets a correction.
 const CORRECTION_US: u64 = CLOCK_TOLERANCE_US / 4;

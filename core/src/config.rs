@@ -301,7 +301,7 @@ impl Limits {
     /// Returns the bytes of log after which a replica set with `data` bytes of rows and indexes
     /// takes a snapshot. It grows with the data to bound write amplification. However, it stays
     /// within a third of the free memory or an eighth of all memory, whichever is larger. That
-    /// bounds the time of a recovery, and release 0.2 loads the whole log after a rollback.
+    /// bounds the time of a recovery.
     pub fn snapshot_interval(&self, data: u64) -> u64 {
         let proportional = u128::from(self.log_before_snapshot) * u128::from(data)
             / u128::from(self.data_before_log_growth.max(1));

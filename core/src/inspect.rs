@@ -171,6 +171,7 @@ impl State {
             && self.replicas.leader_of(self.replicas.data_group()).is_some()
             && unreachable_leader(&self.replicas, &self.rpc).is_none()
             && self.replicas.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
+            && self.replicas.ring.as_ref().is_some_and(|r| r.state.runs_sql())
     }
 
     /// Returns a description of the condition that this instance is waiting for, or `None` if it is
@@ -204,6 +205,9 @@ impl State {
                     None if !self.replicas.caught_up => "the current catalog of the cluster",
                     None if !has_registered_release(&self.env, &self.replicas) => {
                         "the ring to record its release"
+                    }
+                    None if self.replicas.ring.as_ref().is_some_and(|r| !r.state.runs_sql()) => {
+                        "all instances to run this release, because the cluster's format is too old"
                     }
                     None => "the rows of its replica set",
                 }

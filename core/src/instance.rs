@@ -295,6 +295,7 @@ impl Instance {
         peer_file_update::advance(&self.state);
         duplicates::advance(&self.state);
         upgrade::advance(&self.state);
+        crate::migrations::advance(&self.state);
         crate::analyze::refresh::advance(&self.state);
         crate::expiry::advance(&self.state);
         readiness::advance(&self.state);

@@ -14,7 +14,7 @@
 //! | layer | modules | contents |
 //! |---|---|---|
 //! | entry points | `internals`, [`offline`], [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status, client connections and stopped data directories |
-//! | user code | `expiry`, `call` | the deletion of expired rows, and the statements that enter routines, plugins and subscriptions, which are crates |
+//! | user code | `migrations`, `expiry`, `call` | the migrations of old formats, the deletion of expired rows, and the statements that enter routines, plugins and subscriptions, which are crates |
 //! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `remote`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, statements on other instances, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
 //! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
@@ -72,6 +72,7 @@ mod membership;
 mod memory;
 pub mod message;
 mod metrics;
+mod migrations;
 mod monitor;
 mod notify;
 pub mod offline;

@@ -21,7 +21,6 @@ use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, Term};
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 
-use crate::cluster_clock;
 use crate::env::Env;
 use crate::errors::stale_catalog;
 use crate::message::{ReadIndex, RequestKind, ResponseKind};
@@ -82,7 +81,7 @@ pub async fn catch_up(instance: InstanceHandle) {
 /// Returns whether an instance that has caught up with the ring may accept clients. If it lacks the
 /// cluster's time, also makes the status report due to which the ring leader replies with it.
 fn may_accept_clients(state: &mut State) -> bool {
-    if state.replicas.cluster_format() >= cluster_clock::SINCE && !state.env.clock.is_agreed() {
+    if !state.env.clock.is_agreed() {
         state.membership.report_now(&state.env);
         return false;
     }

@@ -77,6 +77,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         indexes: Vec::new(),
         constraints: Constraints::default(),
         version: CatalogVersion(1),
+        expression_format: Default::default(),
         type_pins: Default::default(),
     }
 }

@@ -36,11 +36,8 @@ use crate::secret::{Secret, SecretName, Secrets};
 
 /// The protocol version of the framing and the handshake.
 pub const VERSION: u16 = 4;
-/// The first version in which an initiator with an address reads [rosters](crate::roster). Release
-/// 0.2 has version 3.
-pub const VERSION_ROSTERS: u16 = 4;
-/// The oldest protocol version that this build can communicate with. Release 0.1 has version 2.
-pub const VERSION_OLDEST: u16 = 3;
+/// The oldest protocol version that this build can communicate with.
+pub const VERSION_OLDEST: u16 = 4;
 
 const MAGIC: &[u8; 4] = b"BSLT";
 const PROOF_BYTES: usize = 32;
@@ -75,9 +72,7 @@ pub enum PeerRefusal {
     Secret,
     #[error("peer belongs to another cluster")]
     Cluster,
-    #[error(
-        "peer uses an incompatible protocol version, such as that of release 0.1 (see docs/operating/upgrades.md)"
-    )]
+    #[error("peer uses an incompatible protocol version (see docs/operating/upgrades.md)")]
     Version,
 }
 
@@ -102,8 +97,8 @@ impl PeerRefusal {
                 "the peer belongs to another cluster; --peer must name a member of this cluster"
             }
             PeerRefusal::Version => {
-                "the peer runs an incompatible version of Basalt; release 0.1 cannot share a cluster with later \
-                 releases, so move its data with a backup or logical replication (see docs/operating/upgrades.md)"
+                "the peer runs an incompatible version of Basalt; only consecutive releases can \
+                 share a cluster (see docs/operating/upgrades.md)"
             }
         }
     }
@@ -188,8 +183,6 @@ impl Initiator {
 pub struct Responder {
     secret: Secret,
     initiator: PeerIdentity,
-    /// The protocol version of the initiator.
-    pub version: u16,
     hello: Bytes,
     challenge: Bytes,
 }
@@ -204,7 +197,7 @@ impl Responder {
         nonce: Nonce,
         hello: Bytes,
     ) -> Result<(Responder, Bytes), HandshakeError> {
-        let (version, initiator, names) = read_hello(hello.clone())?;
+        let (initiator, names) = read_hello(hello.clone())?;
         let common = secrets.names().find(|name| names.contains(name));
         let secret = common.and_then(|name| secrets.get(name)).ok_or(PeerRefusal::Secret)?;
         check_cluster(local, &initiator)?;
@@ -215,7 +208,7 @@ impl Responder {
         let challenge = w.into_bytes();
         let proof = signature(secret, RESPONDER_LABEL, &hello, &challenge).finalize().into_bytes();
         let out = frame(FrameKind::Challenge, &[&challenge[..], &proof[..]].concat())?;
-        Ok((Responder { secret: secret.clone(), initiator, version, hello, challenge }, out))
+        Ok((Responder { secret: secret.clone(), initiator, hello, challenge }, out))
     }
 
     /// Verifies the connecting side's final handshake frame and returns the authenticated peer.
@@ -287,8 +280,8 @@ fn read_identity(r: &mut Reader) -> CodecResult<PeerIdentity> {
     })
 }
 
-/// Returns the initiator's version, its identity and the names of its secrets.
-fn read_hello(payload: Bytes) -> Result<(u16, PeerIdentity, Vec<SecretName>), HandshakeError> {
+/// Returns the initiator's identity and the names of its secrets.
+fn read_hello(payload: Bytes) -> Result<(PeerIdentity, Vec<SecretName>), HandshakeError> {
     let mut r = Reader::new(payload, "peer hello");
     let (version, oldest) = read_versions(&mut r)?;
     if oldest > VERSION || version < VERSION_OLDEST {
@@ -296,7 +289,7 @@ fn read_hello(payload: Bytes) -> Result<(u16, PeerIdentity, Vec<SecretName>), Ha
     }
     let initiator = read_identity(&mut r)?;
     let _nonce: Nonce = array(&mut r)?;
-    Ok((version, initiator, r.list(|r| Ok(SecretName(array(r)?)))?))
+    Ok((initiator, r.list(|r| Ok(SecretName(array(r)?)))?))
 }
 
 fn read_versions(r: &mut Reader) -> CodecResult<(u16, u16)> {

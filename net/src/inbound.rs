@@ -12,7 +12,6 @@ use basalt_core::runtime::PeerAddr;
 use crate::clients::accept_each;
 use crate::flow_control::FlowControl;
 use crate::frame::{FrameDecoder, FrameError, FrameKind};
-use crate::handshake::VERSION_ROSTERS;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, yield_once};
 use crate::metrics::add;
 use crate::peer_auth::{HANDSHAKE_TIMEOUT, PeerAuthError, PeerAuthenticator, SecretWatch};
@@ -100,7 +99,7 @@ async fn serve<P: Platform, M: Wire>(
         return Err(if has_sent { InboundError::Plaintext } else { PeerAuthError::Closed.into() });
     }
     let mut decoder = FrameDecoder::new();
-    let (authenticated, version) =
+    let authenticated =
         authenticator.respond(platform, inbox, &mut reader, &mut writer, &mut decoder).await?;
     decoder.allow_messages();
     let flow_control = Rc::new(FlowControl::default());
@@ -108,7 +107,7 @@ async fn serve<P: Platform, M: Wire>(
         Some(peer) => {
             inbox.push(ReactorInput::PeerSeen { peer: peer.clone() });
             let (inbox, flow_control) = (inbox.clone(), flow_control.clone());
-            platform.spawn(send_rosters(inbox, writer, flow_control, version));
+            platform.spawn(send_rosters(inbox, writer, flow_control));
             RemoteEnd::Peer(peer)
         }
         None => {
@@ -135,19 +134,18 @@ async fn serve<P: Platform, M: Wire>(
     outcome
 }
 
-/// Keeps `writer` open until `flow_control` is shut down. If a peer of the protocol `version` reads
-/// rosters, sends it that of this process, and again whenever it changes.
+/// Keeps `writer` open until `flow_control` is shut down. Sends the peer the roster of this
+/// process, and again whenever it changes.
 async fn send_rosters<P: Platform, M>(
     inbox: Rc<Inbox<P, M>>,
     mut writer: P::Writer,
     flow_control: Rc<FlowControl>,
-    version: u16,
 ) {
     let mut sending = pin!(async {
         loop {
             let changed = inbox.roster_changed.notified();
             let frame = inbox.roster.borrow().to_frame();
-            if version >= VERSION_ROSTERS && write_all(&mut writer, frame).await.is_err() {
+            if write_all(&mut writer, frame).await.is_err() {
                 return;
             }
             changed.await;

@@ -113,7 +113,7 @@ impl PeerAuthenticator {
     }
 
     /// Performs mutual authentication on the inbound connection `reader` and `writer`, and returns
-    /// the authenticated peer with its protocol version. `inbox` supplies the read buffer. Any
+    /// the authenticated peer. `inbox` supplies the read buffer. Any
     /// bytes received after the handshake remain in `decoder`.
     pub async fn respond<P: Platform, M>(
         &self,
@@ -122,7 +122,7 @@ impl PeerAuthenticator {
         reader: &mut P::Reader,
         writer: &mut P::Writer,
         decoder: &mut FrameDecoder,
-    ) -> Result<(AuthenticatedPeer, u16), PeerAuthError> {
+    ) -> Result<AuthenticatedPeer, PeerAuthError> {
         let exchange = async {
             let (kind, hello) = next_frame(inbox, reader, decoder).await?;
             if kind != FrameKind::Hello {
@@ -142,8 +142,7 @@ impl PeerAuthenticator {
             };
             write_all(writer, challenge).await?;
             let (kind, proof) = next_frame(inbox, reader, decoder).await?;
-            let version = responder.version;
-            Ok((responder.on_proof(kind, &proof)?, version))
+            Ok(responder.on_proof(kind, &proof)?)
         };
         let timed_out = || Err(PeerAuthError::Timeout);
         with_timeout(platform, HANDSHAKE_TIMEOUT, exchange).await.unwrap_or_else(timed_out)

@@ -20,8 +20,8 @@
 //! | it is outranked, or one of its ends shuts down | change their routes without an event |
 //! | it closes, or its carrier or a recipient exits | get `LinkDown`, and dial their peers |
 //!
-//! A peer of release 0.2 sends no roster, and a peer that advertises another address than the
-//! dialed one is not believed, so their links are never shared.
+//! A peer that advertises another address than the dialed one is not believed, so its link is never
+//! shared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

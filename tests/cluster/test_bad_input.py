@@ -165,7 +165,7 @@ def read_peer_frame(s):
     return body[0], body[1:]
 
 
-def peer_hello(address, secret, version=3):
+def peer_hello(address, secret, version=4):
     """Returns the hello payload of a peer that has one secret and has not joined a cluster."""
     name = hmac.digest(secret, b"basalt peer names", "sha256")[:8]
     header = b"BSLT" + struct.pack("<HH", version, version) + bytes([len(address)]) + address

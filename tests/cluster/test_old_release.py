@@ -24,11 +24,11 @@ def test_refusal_is_logged_as_an_error():
         assert any("ERROR" in line and "incompatible release" in line for line in log.splitlines())
 
 
-def test_peer_of_release_0_1_is_refused():
+def test_peer_older_than_the_previous_release_is_refused():
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
-        hello = peer_hello(b"127.0.0.1:1", node.secret.read_bytes().strip(), version=2)
+        hello = peer_hello(b"127.0.0.1:1", node.secret.read_bytes().strip(), version=3)
         with socket.create_connection(("127.0.0.1", node.port)) as peer:
             peer.sendall(peer_frame(2, hello))
             assert read_peer_frame(peer)[1] == b"\3", "the code of an incompatible version"
-        wait_for(lambda: "release 0.1" in node.log.read_text(), seconds=10)
+        wait_for(lambda: "incompatible protocol version" in node.log.read_text(), seconds=10)

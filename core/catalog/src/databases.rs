@@ -257,6 +257,16 @@ impl Databases {
         self.by_id.values().flat_map(|database| database.objects.tables.iter())
     }
 
+    /// Returns whether the table `id` has [outdated indexes](basalt_expr::changed_results) that a
+    /// migration must rebuild. A temporary table does not outlive the upgrade.
+    pub fn has_outdated_indexes(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|table| {
+            basalt_expr::changed_results::outdated_columns(table).next().is_some()
+                && !table.is_partitioned()
+                && !crate::ddl::import::is_local_schema(&table.schema)
+        })
+    }
+
     /// Returns the number of [relations](Databases::relations).
     pub fn relation_count(&self) -> usize {
         self.by_id.values().map(|database| database.objects.tables.len()).sum()

@@ -1,6 +1,5 @@
 //! The ring entries that change [replication slots](crate::slots).
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, Timestamp, TransactionId, wire_enum, wire_struct};
 
 /// The use of a slot by one session.
@@ -81,11 +80,6 @@ pub enum SlotEntry {
     RecordVerification {
         has_failed: bool,
     },
-}
-
-impl SlotEntry {
-    /// The first format with [`SlotEntry::RecordVerification`].
-    pub const VERIFICATION_SINCE: FormatVersion = FormatVersion(4);
 }
 
 wire_struct!(SlotLease { id, pid });

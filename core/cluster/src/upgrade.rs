@@ -2,7 +2,7 @@
 //! raises the cluster's format when an operator asks for it and no member would be left behind.
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{SqlError, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState};
 
 use crate::ring::{Applied, ApplyOutcome, RingState};
 use crate::topology::{Instance, InstanceState};
@@ -14,6 +14,24 @@ impl RingState {
     /// Returns the newest format that any instance may write.
     pub fn format(&self) -> FormatVersion {
         self.cluster.as_ref().map_or(FormatVersion::BASE, |cluster| cluster.version)
+    }
+
+    /// Returns whether this release runs statements in the cluster's format. A cluster in an older
+    /// one only replays its logs and accepts administrative commands, until all its members run
+    /// this release.
+    pub fn runs_sql(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.version >= FormatVersion::PREVIOUS)
+    }
+
+    /// Fails with `57P03` unless the cluster [runs SQL](RingState::runs_sql).
+    pub fn check_runs_sql(&self) -> SqlResult<()> {
+        if self.runs_sql() {
+            return Ok(());
+        }
+        let message =
+            format!("cannot run statements while the cluster uses format {}", self.format());
+        Err(SqlError::new(SqlState::CannotConnectNow, message)
+            .with_hint("Restart all instances with this release, or expel those that are lost."))
     }
 
     /// Returns the format of the upgrade that has begun but is not finalized, if there is one.

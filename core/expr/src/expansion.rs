@@ -20,7 +20,7 @@ pub(crate) static ROWS: &[Function] = &[
     row(16_315, "inlined_cast", &[ANY], SqlType::Bool, |_, _| Ok(Datum::Bool(true)))
         .non_strict().variadic(),
     row(15_409, "inlined_syntax", &[ANY], SqlType::Bool, |_, _| Ok(Datum::Bool(true)))
-        .non_strict().variadic().since(4),
+        .non_strict().variadic(),
 ];
 
 /// The character that stands for an operand in the text of an [`ExpansionKind::Syntax`].

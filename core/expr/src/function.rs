@@ -149,7 +149,7 @@ impl Function {
     }
 
     /// Marks the function as an addition of `format`.
-    pub(super) const fn since(mut self, format: u8) -> Function {
+    pub const fn since(mut self, format: u8) -> Function {
         self.format = FormatVersion(format);
         self
     }

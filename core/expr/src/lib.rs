@@ -46,6 +46,7 @@
 pub mod aggregate;
 mod array_search;
 pub mod cast;
+pub mod changed_results;
 pub mod codec;
 pub mod context;
 pub mod deparse;

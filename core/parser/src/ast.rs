@@ -28,8 +28,6 @@ pub struct ParsedStatement {
     pub forward: Option<ForwardMode>,
     /// The value of `OPTION (READ_PREFERENCE = …)`, or `None` if there is no such clause.
     pub read_preference: Option<ReadPreference>,
-    /// Whether the statement has a clause of Picodata that release 0.2 does not parse.
-    pub needs_format_4: bool,
 }
 
 impl ParsedStatement {

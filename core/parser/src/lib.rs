@@ -181,8 +181,7 @@ pub fn parse_statement_at(text: &str, span: StatementSpan) -> SqlResult<ParsedSt
     let parsed = parse_statement_text(&text[range.start..end], has_semicolon);
     let (stmt, clauses) = parsed.map_err(|e| offset_error_position(e, text, range.start))?;
     let picodata::StatementOptions { forward, read_preference, .. } = clauses.options;
-    let needs_format_4 = clauses.needs_format_4;
-    Ok(ParsedStatement { stmt, range, forward, read_preference, needs_format_4 })
+    Ok(ParsedStatement { stmt, range, forward, read_preference })
 }
 
 /// Parses `text` as exactly one statement, which must end with a semicolon if and only if

@@ -122,7 +122,11 @@ impl StoredExpr {
         let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
         let checked = hidden.filter(|(at, _)| !table.is_unchecked_expression(*at as ColumnIndex));
         let stored = checked.filter_map(|(index, column)| {
-            let (value, predicate) = split_guard(generation_expr(column).ok()??);
+            let value = generation_expr(column).ok()??;
+            if basalt_expr::changed_results::is_outdated(table, &value) {
+                return None;
+            }
+            let (value, predicate) = split_guard(value);
             let has_key = |def: &&IndexDef| key_columns(def).contains(&(index as ColumnIndex));
             let guard = match predicate {
                 Some(_) => Some(table.indexes.iter().find(has_key)?.predicate()?),
@@ -866,7 +870,12 @@ pub fn implied_by(
     if let Some(at) = conditions.iter().position(is_whole) {
         return Some(vec![at]);
     }
-    let predicate = generation_expr(&table.columns[usize::from(predicate)]).ok()??.fold();
+    let predicate = generation_expr(&table.columns[usize::from(predicate)]).ok()??;
+    // The index may lack rows that satisfy the predicate in this release.
+    if basalt_expr::changed_results::is_outdated(table, &predicate) {
+        return None;
+    }
+    let predicate = predicate.fold();
     let normal = normalize(predicate.clone());
     implied_parts(table, normal.conjuncts(), conditions)
         .or_else(|| implied_parts(table, predicate.conjuncts(), conditions))

@@ -19,7 +19,7 @@ mod changes;
 mod custom;
 mod definitions;
 mod effective;
-mod format3;
+mod format4;
 mod ignored;
 mod memory_limit;
 mod modes;
@@ -369,7 +369,7 @@ impl Settings {
     /// and returns the canonical value to store.
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
         let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
-        self.check_format(SETTINGS[at].name, &value)?;
+        self.check_format(SETTINGS[at].name)?;
         let is_allowed =
             || value == NO_ROLE || value == self.user || Some(&value) == self.allowed_role.as_ref();
         if SETTINGS[at].name == "role" && !is_allowed() {

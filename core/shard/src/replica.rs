@@ -53,7 +53,7 @@ use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
-use crate::txn::entry::{COMPRESSION_SINCE, Compressor};
+use crate::txn::entry::Compressor;
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseRecord};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
@@ -490,7 +490,7 @@ impl ShardReplica {
         let is_new = |RowWrite { table, bucket, key, row }: &RowWrite| {
             row.is_some() && self.store.last_commit(*table, *bucket, key).is_none()
         };
-        let index = if self.format() >= COMPRESSION_SINCE && writes.first().is_some_and(is_new) {
+        let index = if writes.first().is_some_and(is_new) {
             let block = WriteBlock::of(writes);
             let entry = self.compressor.encode_intents(&block, history);
             self.append_with_size(now, entry, block.size() + history.bytes())?

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, TableId};
 use basalt_catalog::statistics::{Population, PrefixStatistics, TableSample, TableStatistics};
 use basalt_exec::time_slice::SLICE_ROWS;
@@ -121,11 +120,7 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         let (id, ty) = (table.column_id(at as ColumnIndex), table.columns[at].ty);
         columns.push(Arc::new(sample.summarize(id, ty, population)));
     }
-    let sampled_at = {
-        let state = instance.borrow();
-        let can_be_sent = state.replicas.cluster_format() >= FormatVersion(4);
-        can_be_sent.then(|| state.env.now.wall.since_2000())
-    };
+    let sampled_at = Some(instance.borrow().env.now.wall.since_2000());
     let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new(), sampled_at };
     let keys: BTreeSet<_> = key_prefixes(&table).collect();
     for (key, hashes) in keys.into_iter().zip(sample.prefixes).filter(|_| sampled_rows > 0) {

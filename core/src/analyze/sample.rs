@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, Timestamp, Wire};
-use basalt_catalog::statistics::{ColumnSample, TERMS_SINCE, TableSample};
+use basalt_catalog::statistics::{ColumnSample, TableSample};
 use basalt_catalog::term_statistics::TermCounter;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
@@ -103,9 +103,7 @@ pub async fn sample_table(
         let used: Vec<BucketId> =
             store.buckets_from(id, BucketId(0)).filter(|bucket| ledger.owns(*bucket)).collect();
         let mut sampler = Sampler::new(table.clone(), store.table_keys(id), &used, scope);
-        if state.replicas.cluster_format() >= TERMS_SINCE {
-            sampler.terms.extend(table.columns.iter().map(|column| TermCounter::new(column.ty)));
-        }
+        sampler.terms.extend(table.columns.iter().map(|column| TermCounter::new(column.ty)));
         (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
     };
     let (table, stride) = (sampler.table.clone(), sampler.stride);

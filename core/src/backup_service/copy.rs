@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::codec::FormatVersion;
 use basalt_base::limits::FORWARDED_BYTES_MAX;
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TierBuckets,
@@ -280,8 +279,7 @@ pub fn follower_address(state: &State, group: GroupId) -> Option<String> {
     };
     let follower = *followers.preferred_followers(env, replicas, rpc, group, policy).first()?;
     let address = &replicas.ring.as_ref()?.state.instances.get(&follower)?.endpoints.pg;
-    // A follower of the previous release would fetch the rows from its leader.
-    (replicas.cluster_format() >= FormatVersion(4) && !address.is_empty()).then(|| address.clone())
+    (!address.is_empty()).then(|| address.clone())
 }
 
 wire_struct!(Lane { buckets, table, from });

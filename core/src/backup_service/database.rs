@@ -37,8 +37,6 @@ use crate::feed::slots::{SlotClient, sync_with_ring, with_ring};
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// The first format in which a database can be restored.
-const RESTORE_FORMAT: FormatVersion = FormatVersion(4);
 /// The owner of the progress row. Each database has a table of its own for that.
 const OWNER: &str = "restore";
 
@@ -46,8 +44,6 @@ const OWNER: &str = "restore";
 pub async fn handle(client: SlotClient<'_>, request: DatabaseRequest) -> SqlResult<Bytes> {
     let instance = client.instance;
     sync_with_ring(instance).await?;
-    let format = instance.borrow().replicas.cluster_format();
-    format.check_feature(RESTORE_FORMAT, "restoring one database")?;
     with_ring(instance, |ring| ring.slots.check_not_restoring())??;
     match request {
         DatabaseRequest::Find { name } => {

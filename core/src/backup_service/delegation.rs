@@ -6,7 +6,6 @@
 
 use basalt_backup::protocol::{self, Delegation, Order, Place, Request};
 use basalt_backup::worker::{Input, Output, TASK_BYTES};
-use basalt_base::codec::FormatVersion;
 use basalt_base::{DatabaseId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_exec::Memory;
 use basalt_plugin_abi::network::NetworkRequest;
@@ -21,9 +20,6 @@ use crate::state::{Caller, InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::{outbound, wait};
 
-/// The first format in which instances run tasks.
-const DELEGATION_FORMAT: FormatVersion = FormatVersion(4);
-
 /// Runs the task of `delegation` at its place, and returns the encoded outcome. If that place is
 /// this instance, `execute` handles the task's requests.
 ///
@@ -35,8 +31,6 @@ pub async fn run<'a>(
     delegation: Delegation,
     execute: &dyn Fn(Request) -> Task<'a, SqlResult<Bytes>>,
 ) -> SqlResult<Bytes> {
-    let format = instance.borrow().replicas.cluster_format();
-    format.check_feature(DELEGATION_FORMAT, "access to the store from an instance")?;
     let Delegation { place, order } = delegation;
     let peer = find_peer(&instance.borrow(), &place);
     if let Some((peer, group)) = peer {

@@ -42,7 +42,6 @@ use super::source_link::{SourceLink, enabled_subscription};
 use super::stream::Message;
 use crate::feed::message::{FeedRequest, HelperJob, JobKind};
 use crate::feed::slots::{sync_with_ring, with_ring};
-use crate::feed::span;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::InstanceHandle;
@@ -68,7 +67,6 @@ pub fn restore_point(oid: u32) -> RestorePoint {
 /// The context in which a worker starts jobs.
 pub struct Helpers<'a> {
     pub instance: &'a InstanceHandle,
-    pub engine: &'a Rc<dyn SubscriberEngine>,
     pub interrupt: &'a Interrupt,
     /// The OID of the subscription.
     pub subscription: u32,
@@ -120,12 +118,9 @@ impl Helpers<'_> {
         task: Bytes,
         kind: JobKind,
     ) -> SqlResult<Bytes> {
-        let Helpers { instance, engine, interrupt, subscription, cluster } = *self;
+        let Helpers { instance, interrupt, subscription, cluster } = *self;
         let ring_index = with_ring(instance, |ring| ring.applied)?;
         let job = HelperJob { subscription, cluster, ring_index, address, task, kind };
-        if instance.borrow().replicas.cluster_format() < span::SINCE {
-            return run_job(instance, engine, &job, interrupt).await;
-        }
         let map = instance.borrow().replicas.bucket_map.clone();
         let helper = map.global_copies()[number % map.global_copies().len()];
         let deadline = instance.borrow().env.leader_wait_deadline();

@@ -29,12 +29,11 @@ use basalt_subscriber::{SubscriberEngine, Worker};
 use bytes::Bytes;
 
 use crate::backup_service::applier::Applier;
-use crate::backup_service::format3::{self, StoredBatches};
 use crate::backup_service::helpers::{Helpers, progress_owner, restore_point};
+use crate::backup_service::stored_batches::StoredBatches;
 use crate::backup_service::{begin_restore, recorded_position, source_link};
 use crate::feed::position::Position;
 use crate::feed::slots::{SlotClient, with_ring};
-use crate::feed::span;
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 
@@ -70,8 +69,6 @@ struct Source<'a> {
     upstream: Upstream,
     read: Read,
     helpers: Helpers<'a>,
-    /// Whether the source understands a request for shares.
-    may_divide: bool,
     /// The assignments of the last batch.
     assignments: Vec<CopyAssignment>,
 }
@@ -106,8 +103,8 @@ pub async fn run(
     };
     let slot = def.slot.clone().unwrap_or_default();
     let read = Read { slot, from, part: 0, confirmed: Timestamp(0), copier: undivided() };
-    let helpers = Helpers { instance, engine, interrupt, subscription: def.oid, cluster };
-    let source = &mut Source { upstream, read, helpers, may_divide: true, assignments: Vec::new() };
+    let helpers = Helpers { instance, interrupt, subscription: def.oid, cluster };
+    let source = &mut Source { upstream, read, helpers, assignments: Vec::new() };
     loop {
         copy_worker.advance(source, Vec::new()).await?;
         copy_worker.load_rows(source).await?;
@@ -122,13 +119,13 @@ fn undivided() -> Copier {
 /// Returns whether this cluster can apply shares. The readers of its own slots need the changes of
 /// unique keys in an [order](super::net_order), which only the whole batch determines.
 fn accepts_shares(instance: &InstanceHandle) -> SqlResult<bool> {
-    with_ring(instance, |ring| ring.format() >= span::SINCE && !ring.slots.has_decoding_slot())
+    with_ring(instance, |ring| !ring.slots.has_decoding_slot())
 }
 
 impl<'a> CopyWorker<'a> {
     /// Reports the `finished` tasks of the last assignments, and advances to the next boundary.
     async fn advance(&mut self, source: &mut Source<'_>, finished: Vec<Bytes>) -> SqlResult<()> {
-        source.read.copier = if source.may_divide && accepts_shares(self.client.instance)? {
+        source.read.copier = if accepts_shares(self.client.instance)? {
             Copier::Cluster { finished }
         } else {
             Copier::Client { finished }
@@ -185,7 +182,7 @@ impl<'a> CopyWorker<'a> {
             Ok(_) => applier.commit(&encoded).await,
             Err(error) => Err(applier.fail(self.recorded.as_ref(), error.clone()).await),
         };
-        committed.map_err(|error| format3::with_upgrade_hint(self.client.instance, error))?;
+        committed?;
         (self.recorded, self.progress) = (Some(encoded), progress);
         done
     }
@@ -220,22 +217,8 @@ impl<'a> CopyWorker<'a> {
     }
 
     async fn next_batch(&self, source: &mut Source<'_>) -> SqlResult<Batch> {
-        let mut batch: Batch = loop {
-            let request = Request::Read(source.read.clone());
-            match (
-                self.call::<Batch>(&mut source.upstream, &request).await,
-                &mut source.read.copier,
-            ) {
-                // Release 0.2 cannot decode the request.
-                (Err(error), Copier::Cluster { finished })
-                    if error.state == SqlState::FeatureNotSupported =>
-                {
-                    source.read.copier = Copier::Client { finished: std::mem::take(finished) };
-                    source.may_divide = false;
-                }
-                (response, _) => break response?,
-            }
-        };
+        let request = Request::Read(source.read.clone());
+        let mut batch: Batch = self.call(&mut source.upstream, &request).await?;
         let may_have_shares = matches!(source.read.copier, Copier::Cluster { .. })
             && source.read.part == 0
             && batch.end.is_some();

@@ -7,13 +7,12 @@
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
 //! | the destination of one database | [`database`] |
 //! | either, when it accesses the store itself | [`delegation`] |
-//! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`], [`format3`] |
+//! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`], [`stored_batches`] |
 
 pub mod applier;
 pub mod copy;
 pub mod database;
 pub mod delegation;
-pub mod format3;
 pub mod helpers;
 pub mod importer;
 pub mod live_copy;
@@ -24,6 +23,7 @@ pub mod share;
 pub mod shared_statement;
 pub mod source_link;
 pub mod state;
+pub mod stored_batches;
 pub mod stream;
 
 use std::cell::RefCell;
@@ -164,10 +164,7 @@ async fn handle<'a>(
             }
         }
         Request::RecordVerification { has_failed } => {
-            let format = client.instance.borrow().replicas.cluster_format();
-            if format >= SlotEntry::VERIFICATION_SINCE {
-                client.propose(SlotEntry::RecordVerification { has_failed }).await?;
-            }
+            client.propose(SlotEntry::RecordVerification { has_failed }).await?;
         }
         Request::Apply(request) => apply(client, request).await?,
         Request::FinishRestore => client.propose(SlotEntry::FinishRestore).await?,

@@ -35,7 +35,7 @@ use crate::feed::message::FeedRequest;
 use crate::feed::position::Position;
 use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
 use crate::feed::slots::{IfActive, SlotClient, call, with_ring};
-use crate::feed::span::{self, Span};
+use crate::feed::span::Span;
 use crate::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -249,7 +249,6 @@ impl Producer {
         copier: &Copier,
     ) -> SqlResult<Option<Span>> {
         let is_divided = matches!(copier, Copier::Cluster { .. })
-            && instance.borrow().replicas.cluster_format() >= span::SINCE
             && with_ring(instance, |ring| ring.feed_sources().len() > 1)?;
         if !is_divided {
             return Ok(None);

@@ -18,9 +18,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_catalog::ddl::{
-    CreateIndexRequest, DdlRequest, DropRequest, IndexStage, ObjectName, format3,
-};
+use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, DropRequest, IndexStage, ObjectName};
 use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, Interrupt};
@@ -62,15 +60,7 @@ pub async fn create(
         let Some((table, _)) = added else { return Ok(()) };
         lock(owners, call, &table, TableLockMode::ShareRowExclusive).await
     };
-    // Subscribers must not receive updates that no statement has made.
-    let may_update_rows = {
-        let state = instance.borrow();
-        let ring = state.replicas.ring_for(call.context)?;
-        let table = ring.catalog.lookup(Some(&request.schema), &request.table);
-        !format3::rewrites_for_index(ring.format())
-            || table.is_none_or(|table| !ring.is_decoded(table))
-    };
-    let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows };
+    let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows: true };
     let prepared = &plan_stage(call.prepared, add);
     let notices = apply_and_commit(instance, &Call { prepared, ..*call }, exclude_writers).await?;
     let Some(index) = invalid.get() else { return Ok(notices) };

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{
     CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress, wire_enum,
     wire_struct,
@@ -10,10 +9,6 @@ use basalt_base::{
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 use basalt_types::write_block::WriteBlock;
-
-/// The format from which the locks and schema changes of a table in a home involve only the owners
-/// of that home.
-pub const HOME_LOCKS_SINCE: FormatVersion = FormatVersion(4);
 
 /// A request of a transaction that locks or changes tables. `opened_at` is the index of the ring
 /// entry that opened its draft.
@@ -114,7 +109,7 @@ pub struct DraftStatus {
     /// The values taken from a sequence.
     pub values: Vec<i64>,
     /// The number of buckets that the replica set owns in each home in which it owns any. Only the
-    /// responses to locks and installations have it, from [`HOME_LOCKS_SINCE`] on.
+    /// responses to locks and installations have it.
     pub homes: Vec<(TierBuckets, u16)>,
 }
 

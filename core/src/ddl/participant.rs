@@ -20,7 +20,6 @@ use basalt_shard::schema_change::{NO_STORAGE, SchemaChange, ShardDraft, StorageO
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
 use basalt_shard::transactions::{Transactions, transaction_lost};
-use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
@@ -28,9 +27,7 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowRef, RowWrite};
 
-use super::message::{
-    DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation,
-};
+use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
 use crate::cold::read::find_existing;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
@@ -153,7 +150,7 @@ fn must_buffer_fill(state: &State, id: TransactionId, table: TableId) -> bool {
     let Some(shard) = &state.replicas.shard else { return false };
     let (store, transactions) = (&shard.store, &state.transactions);
     let is_short = store.bytes() > state.env.config.limits.cold.defer_at;
-    let is_possible = shard.format() >= DEFERRED_WRITES_SINCE && !store.is_cold(table);
+    let is_possible = !store.is_cold(table);
     transactions.buffers_fills(id, table)
         || is_short && is_possible && transactions.replaceable_bytes(store, id) > 0
 }
@@ -248,7 +245,6 @@ impl State {
         status.schema = led_shard(&self.replicas)?.schema;
         if matches!(request, DraftRequest::Lock { .. } | DraftRequest::Install { .. })
             && status.is_ready
-            && self.replicas.cluster_format() >= HOME_LOCKS_SINCE
         {
             status.homes = owned_in_homes(&self.replicas)?;
         }
@@ -567,11 +563,10 @@ impl State {
             return Ok(false);
         }
         let mut state = draft_state(shard, progress.id, opened_at);
-        let marks_drops = shard.format() >= DEFERRED_WRITES_SINCE;
         let storage = |id: &TableId, storage: &Option<TableId>| match storage {
-            None if marks_drops => (*id, NO_STORAGE),
+            None => (*id, NO_STORAGE),
             // Storage that this replica set never installed can have no rows here.
-            _ => (*id, storage.filter(|storage| state.tables.contains(storage)).unwrap_or(*id)),
+            Some(storage) => (*id, if state.tables.contains(storage) { *storage } else { *id }),
         };
         let fenced: BTreeMap<_, _> = tables.iter().map(|(id, to)| storage(id, to)).collect();
         let ops = if state.fenced == fenced { Vec::new() } else { shard.plan_fence(&fenced) };

@@ -104,7 +104,7 @@ impl<'a> Batch<'a> {
         let calls = || self.calls.iter().map(|(_, call)| call.prepared);
         if let Some(prepared) = calls().find(|prepared| !is_read_only(prepared)).or(calls().next())
         {
-            choose_snapshot(&instance.borrow().replicas, context, prepared);
+            choose_snapshot(context, prepared);
         }
         let completed = transaction.completed_statements();
         transaction.begin_statement();

@@ -285,7 +285,7 @@ impl StatementEngine for InstanceEngine {
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
-        choose_snapshot(&state.replicas, call.context, call.prepared);
+        choose_snapshot(call.context, call.prepared);
         match preparation::next_step(state, call, preparation::Step::Begin) {
             Ok(preparation::Step::Dispatch) => {}
             Ok(_) => return FastPathResult::MustWait,
@@ -326,7 +326,7 @@ impl StatementEngine for InstanceEngine {
 
     fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome> {
         boxed(move || async move {
-            choose_snapshot(&self.instance.borrow().replicas, call.context, call.prepared);
+            choose_snapshot(call.context, call.prepared);
             let Call { context, prepared, params, interrupt } = *call;
             let better = specialize(&self.instance, context, prepared, params, interrupt).await;
             let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };

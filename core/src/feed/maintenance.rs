@@ -13,7 +13,6 @@ use basalt_storage::cold::ColdWait;
 
 use super::source::change_feed;
 use super::state::FeedState;
-use crate::cluster_clock;
 use crate::cold;
 use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
@@ -224,7 +223,6 @@ fn due_clock_error(env: &Env, replicas: &Replicas, ring: &RingState) -> Option<S
     let (now, stamp) = (env.now.wall.0, replicas.shard.as_ref()?.clock.last());
     let is_due = stamp.micros() > now.saturating_add(STAMP_LEAD_US_MAX)
         && stamp > ring.slots.clock_error_end()
-        && ring.format() >= cluster_clock::SINCE
         && replicas.is_shard_leader(env);
     // Until the time has caught up, each commit advances the stamp by a fraction of a microsecond.
     let until = Timestamp::from_micros(stamp.micros() + CLOCK_TOLERANCE_US);

@@ -13,7 +13,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, TableId, Timestamp, wire_struct,
 };
@@ -28,8 +27,6 @@ use crate::message::ResponseKind;
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// The format from which leaders take surveys, and a live copy can apply shares.
-pub const SINCE: FormatVersion = FormatVersion(4);
 /// The bytes that a change counts for besides its key and its new row.
 const CHANGE_OVERHEAD_BYTES: usize = 32;
 /// The number of stamps in a [group](super::position).

@@ -128,7 +128,7 @@ impl GovernorState {
         let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
         liveness.last_report = now;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
-        // Before format 4, homes spread and gather at multiples of 5% of the memory limit.
+        // Plan again whenever the memory use crosses a multiple of 5% of the limit.
         let level = |memory: MemoryUse| memory.counted.checked_div(memory.limit / 20);
         self.dirty |= level(liveness.memory) != level(report.memory);
         liveness.memory = report.memory;

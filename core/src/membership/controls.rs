@@ -141,7 +141,6 @@ fn not_possible(message: String) -> SqlError {
 /// Returns the first and the last bucket of `subject`. Fails unless they can be placed by
 /// themselves.
 fn buckets_of(ring: &RingState, subject: &MoveSubject) -> SqlResult<(BucketId, BucketId)> {
-    ring.format().check_feature(BucketMove::FORMAT, "moving chosen buckets")?;
     let homes = ring.homes();
     match subject {
         MoveSubject::Bucket(bucket) => {

@@ -4,15 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
-use basalt_cluster::bucket_moves::BucketMove;
-use basalt_cluster::health::InstanceHealth;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
 use super::state::MembershipState;
-use crate::cluster_clock;
 use crate::env::Env;
 use crate::message::{Body, GroupReport, Report};
 use crate::monitor::health;
@@ -131,19 +128,12 @@ impl State {
             self.memory.usage(&self.env, &self.replicas),
             self.disk_space.usage(&self.env, &self.replicas),
         );
-        let (health, rows) = if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
-            (health::measure(self), health::measure_rows(self))
-        } else {
-            (InstanceHealth::default(), None)
-        };
-        let has_clock = self.replicas.cluster_format() >= cluster_clock::SINCE;
-        let clock = has_clock.then(|| self.env.clock.reading());
+        let (health, rows) = (health::measure(self), health::measure_rows(self));
+        let clock = Some(self.env.clock.reading());
         let is_leaderless = self.replicas.leader_of(GroupId::RING).is_none();
-        let leaderless_boot = self.rpc.own_boot(&self.replicas).filter(|_| is_leaderless);
+        let leaderless_boot = is_leaderless.then(|| self.rpc.own_boot());
         let from = self.env.instance_id();
-        let has_load = self.replicas.cluster_format() >= BucketMove::FORMAT;
-        let led =
-            self.replicas.shard.as_ref().filter(|shard| has_load && shard.leader_term().is_some());
+        let led = self.replicas.shard.as_ref().filter(|shard| shard.leader_term().is_some());
         let load = led.map(|shard| shard.load.window.load.clone());
         Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot, rows, load }
     }

@@ -323,11 +323,6 @@ pub struct ReplicaMemory {
     pub is_full: bool,
 }
 
-impl ReplicaMemory {
-    /// The first format in which replicas exchange this description.
-    pub const SINCE: FormatVersion = FormatVersion(4);
-}
-
 wire_struct!(ReplicaMemory { limit, uncounted, row_bytes, is_full });
 
 wire_struct!(Hello {

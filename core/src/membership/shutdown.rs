@@ -13,7 +13,6 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_cluster::governor::Removal;
-use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_cluster::topology::{FailureDomain, Instance, ReplicasetState};
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, Mono, PeerAddr, StopReason};
@@ -283,12 +282,8 @@ async fn expel_instance(
     Ok(describe_expulsion(&shared.borrow().replicas, uuid, &name))
 }
 
-/// Asks the ring leader whether `removal` can finish. Nothing is checked during an upgrade, because
-/// the leader may not know the request.
+/// Asks the ring leader whether `removal` can finish.
 async fn check_removal(instance: &InstanceHandle, removal: Removal) -> SqlResult<()> {
-    if instance.borrow().replicas.cluster_format() < CHECKED_REMOVAL_FORMAT {
-        return Ok(());
-    }
     let deadline = instance.borrow().env.leader_wait_deadline();
     let request = RequestKind::CheckRemoval(removal);
     match client::call_leader(instance, GroupId::RING, request, deadline).await {

@@ -11,7 +11,7 @@
 //! as the checkpoint position in PostgreSQL's `pg_control` does.
 //!
 //! The WAL of an instance only grows, so the position stays a valid lower bound, and the file is
-//! never removed. That also holds if release 0.2, which ignores the file, has run in between.
+//! never removed.
 
 use std::time::Duration;
 

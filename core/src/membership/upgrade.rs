@@ -16,12 +16,9 @@ use std::time::Duration;
 
 use basalt_base::format::{FormatMismatch, FormatVersion};
 use basalt_base::{SqlResult, Wire};
-use basalt_catalog::databases::Databases;
-use basalt_catalog::ddl::has_expression;
 use basalt_cluster::RingEntry;
 use basalt_runtime::{DiskError, Lane, PeerAddr, StopReason};
 use basalt_storage::disk::DiskHandle;
-use basalt_types::schema::TableRef;
 
 use super::boot_error::BootError;
 use super::shutdown;
@@ -124,9 +121,6 @@ async fn update_file(instance: InstanceHandle, format: FormatVersion) {
     instance.borrow_mut().membership.format_file.is_writing = false;
 }
 
-/// The format of the latest release that changed the result of an immutable function.
-const LAST_CHANGE_OF_IMMUTABLE_RESULTS: FormatVersion = FormatVersion(4);
-
 /// Handles an operator's request to finalize an upgrade. Replies to `from` under the ID `request`.
 pub async fn handle_finalize(instance: InstanceHandle, from: PeerAddr, request: u64) {
     let outcome = finalize(&instance).await;
@@ -145,30 +139,7 @@ async fn finalize(instance: &InstanceHandle) -> SqlResult<String> {
         return Ok(format!("no upgrade is pending: the cluster uses format {current}"));
     };
     shutdown::apply_in_ring(instance, RingEntry::SetClusterVersion { version }).await?;
-    let mut reply = format!("the upgrade is finalized: the cluster uses format {version}");
-    if current < LAST_CHANGE_OF_IMMUTABLE_RESULTS
-        && let Some(ring) = &instance.borrow().replicas.ring
-    {
-        reply.extend(reindex_advice(&ring.state.catalog.databases));
-    }
-    Ok(reply)
-}
-
-/// Returns one line of advice for each database that has an index with an expression or predicate.
-/// Rows store those values as the old release computed them.
-fn reindex_advice(databases: &Databases) -> impl Iterator<Item = String> {
-    let is_affected =
-        |table: &TableRef| table.indexes.iter().any(|index| has_expression(table, index));
-    let affected = databases
-        .iter()
-        .filter(move |database| databases.objects(database.id).tables.iter().any(is_affected));
-    affected.map(|database| {
-        format!(
-            "\ndatabase \"{}\" has indexes on expressions whose results may have changed: run \
-             REINDEX DATABASE in it",
-            database.name
-        )
-    })
+    Ok(format!("the upgrade is finalized: the cluster uses format {version}"))
 }
 
 /// Returns whether the ring knows which release this instance runs. Until then, it could finalize

@@ -7,9 +7,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_cluster::expiry_activity::ExpiryActivity;
-use basalt_cluster::health::InstanceHealth;
 use basalt_session::Interrupt;
-use basalt_types::schema::Expiry;
 
 use super::health;
 use super::state::wait_events::SessionWait;
@@ -102,9 +100,6 @@ pub fn is_large_report(activity: &Activity) -> bool {
 }
 
 fn expiry_activity(state: &State) -> ExpiryActivity {
-    if state.replicas.cluster_format() < Expiry::FORMAT {
-        return ExpiryActivity::EMPTY;
-    }
     let active_since = state.env.now.wall.since_2000() - RESTORE_IDLE_MAX_US;
     let restoring =
         state.clients.sessions().into_iter().flat_map(|all| all.restored_databases(active_since));
@@ -177,11 +172,7 @@ impl State {
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             statistics: Default::default(),
-            in_doubt: if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
-                health::in_doubt_transactions(self).take(IN_DOUBT_REPORTED_MAX).collect()
-            } else {
-                Vec::new()
-            },
+            in_doubt: health::in_doubt_transactions(self).take(IN_DOUBT_REPORTED_MAX).collect(),
             expiry: expiry_activity(self),
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),

@@ -68,14 +68,8 @@ pub fn advance(state: &mut State) {
         return;
     }
     let is_stuck = relieve_waiting_log(state);
-    let has_memory_reports = state.replicas.cluster_format() >= ReplicaMemory::SINCE;
     let Some(shard) = &mut state.replicas.shard else { return };
     shard.row_bytes_max = own_capacity(&state.env, &state.memory, shard);
-    if !has_memory_reports {
-        let was_full = std::mem::replace(&mut state.replication.limits.is_full, is_stuck);
-        log_transition(was_full, is_stuck);
-        return;
-    }
     state.replication.limits.next_update = now + UPDATE_INTERVAL;
     let (group, leader) = (shard.group.id(), shard.group.leader());
     let is_leader = shard.group.is_leader();
@@ -263,8 +257,7 @@ pub async fn await_leader_memory(
     let must_wait = |state: &State| {
         let ring = state.replicas.ring.as_ref().map(|ring| &ring.state);
         let is_new = ring.is_none_or(|ring| !ring.instances.contains_key(&state.env.instance_id()));
-        let is_unknown = state.replicas.cluster_format() >= ReplicaMemory::SINCE
-            && state.rpc.reachability.memory_of(leader).is_none();
+        let is_unknown = state.rpc.reachability.memory_of(leader).is_none();
         (is_new || is_unknown) && state.env.now.mono < deadline
     };
     while must_wait(&instance.borrow()) {

@@ -24,15 +24,13 @@ use basalt_runtime::{Lane, PeerAddr};
 use super::relay_state::Interest;
 use super::state::RpcState;
 use crate::env::Env;
-use crate::membership::message::BOOT_ID_SINCE;
 use crate::message::{Body, Hello};
 use crate::replicas::Replicas;
 
 impl RpcState {
-    /// Returns the boot ID of this process, if the cluster's format lets probes and reports have
-    /// it.
-    pub fn own_boot(&self, replicas: &Replicas) -> Option<u64> {
-        (replicas.cluster_format() >= BOOT_ID_SINCE).then_some(self.request_dedup.boot.0)
+    /// Returns the boot ID of this process.
+    pub fn own_boot(&self) -> u64 {
+        self.request_dedup.boot.0
     }
 
     /// Returns whether to process a message from the address `from` that names the instance `id` as

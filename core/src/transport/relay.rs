@@ -89,7 +89,7 @@ impl RpcState {
             let known = replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&hello.to));
             let is_replica = known.is_some_and(|known| known.replicaset == replicas.own_group());
             let memory = self.reachability.own_memory.filter(|_| is_replica);
-            let hello = Hello { suspects, boot: self.own_boot(replicas), memory, ..hello };
+            let hello = Hello { suspects, boot: Some(self.own_boot()), memory, ..hello };
             let msg = Msg::new(env.cluster_tag(), Body::Hello(hello));
             env.effects.push(Effect::Send { to, lane: Lane::Fast, msg });
         }

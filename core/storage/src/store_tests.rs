@@ -74,6 +74,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         security: Default::default(),
         partitioning: Default::default(),
         version: CatalogVersion(1),
+        expression_format: Default::default(),
         type_pins: Default::default(),
     })
 }

@@ -534,6 +534,7 @@ impl TestDb {
             partitioning: Default::default(),
             version: CatalogVersion(self.version),
             columns,
+            expression_format: basalt_base::format::FormatVersion::CURRENT,
             type_pins: Default::default(),
         };
         table.extend_stored_key();

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use basalt_backup::protocol::{self, Boundary};
-use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{SqlResult, Timestamp, wire_struct};
 use basalt_cluster::slots::SlotEntry;
 use basalt_core::StreamMessage;
@@ -19,7 +18,6 @@ use basalt_types::Datum;
 use super::concurrent_indexes::FUNCTIONS;
 use super::distributed::{bucket_of, move_bucket, replica_sets};
 use super::large_transactions::use_little_memory;
-use super::upgrades::{finalize, restart_with};
 use super::world::cluster_of;
 use super::*;
 
@@ -390,27 +388,6 @@ fn copy_that_crashes_and_loses_its_source_has_all_of_a_large_transaction_or_noth
         }
         pair.copy.check_stores();
     }
-}
-
-#[test]
-fn copy_in_format_3_waits_for_its_finalization_if_the_new_rows_do_not_fit() {
-    let mut copy = World::new();
-    copy.add_with(|config| {
-        (config.formats.newest, config.limits.buckets) = (FormatVersion(3), 30);
-        use_little_memory(&mut config.limits);
-    });
-    copy.run(Duration::from_secs(2));
-    restart_with(&mut copy, 0, FormatRange::RELEASE);
-    let mut pair = pair_with_small_copy(1, copy, 1);
-    pair.change_source("update m set v = 1");
-    pair.wait_for(
-        "select last_error from pg_stat_subscription_stats",
-        "SELECT 1",
-        "upgrade finalize",
-    );
-    assert!(pair.ask_copy(TOTAL).contains("total=0."));
-    finalize(&mut pair.copy).unwrap();
-    pair.wait_for(TOTAL, "total=0.", "total=2400.");
 }
 
 /// The progress row of release 0.2.

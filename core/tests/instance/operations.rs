@@ -1,7 +1,7 @@
 //! Tests of the conditions that an operator must be told of, and of the commands that are refused.
 
-use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{SqlResult, SqlState};
+use basalt_core::internals::txn::remote::global_copies::announce;
 
 use super::controls::{ask, set_weight};
 use super::world::{TableKind, cluster_of};
@@ -20,7 +20,7 @@ pub(super) fn metric(world: &mut World, at: usize, name: &str) -> u64 {
     value.unwrap().parse().unwrap()
 }
 
-fn expel(world: &mut World, at: usize, force: bool) -> SqlResult<String> {
+pub(super) fn expel(world: &mut World, at: usize, force: bool) -> SqlResult<String> {
     let uuid = world.state(0, |s| {
         s.replicas.ring.as_ref().unwrap().state.instances[&InstanceId(at as u64 + 1)].uuid
     });
@@ -187,17 +187,18 @@ fn replica_is_expelled_only_after_the_dead_one() {
 
 #[test]
 fn expelled_instance_is_listed_while_it_votes() {
-    // Before format 4, the ring leader does not check the command.
-    let formats = FormatRange { newest: FormatVersion(3), ..FormatRange::RELEASE };
-    let mut world = World::new();
-    for _ in 0..3 {
-        world.add_with(|config| (config.replication_factor, config.formats) = (3, formats));
-        world.run(Duration::from_secs(1));
-    }
+    let mut world = three_instances();
     world.kill(2);
     world.run(Duration::from_secs(2));
-    let reply = expel(&mut world, 1, true).unwrap();
-    assert!(reply.ends_with("leave it running until it stops by itself"), "{reply}");
+    // The ring leader's check would refuse the command, so its entry is proposed directly.
+    let entry = basalt_cluster::RingEntry::Expel {
+        id: InstanceId(2),
+        force: true,
+        at: basalt_runtime::Wall(0),
+    };
+    let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
+    let propose = async move { announce(&instance, entry).await.map(drop).unwrap() };
+    world.state(0, |state| state.env.spawner.spawn(propose));
     world.run(Duration::from_secs(2));
     let status = status(&mut world);
     assert!(status.contains("instance default_1_2 is being expelled, but still votes"), "{status}");

@@ -137,161 +137,6 @@ fn old_release_that_missed_the_finalization_stops_and_loses_nothing() {
 }
 
 #[test]
-fn reindex_of_an_expression_is_refused_until_the_upgrade_is_finalized() {
-    let mut world = World::new();
-    let old = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion(3) };
-    world.add_with(|config| config.formats = old);
-    world.run(Duration::from_secs(1));
-    restart_with(&mut world, 0, FormatRange::RELEASE);
-    world.connect(0, CONN);
-    let statements = [
-        ("create table t (id int primary key, a inet)", "CREATE TABLE"),
-        ("create index on t (host(a))", "CREATE INDEX"),
-        ("reindex index t_pkey", "CREINDEXZ"),
-        ("reindex table t", "basalt upgrade finalize"),
-        ("reindex schema public", "basalt upgrade finalize"),
-    ];
-    world.expect(0, CONN, &statements);
-    let reply = finalize(&mut world).unwrap();
-    let advice = "database \"basalt\" has indexes on expressions whose results may have changed: \
-                  run REINDEX DATABASE in it";
-    assert_eq!(Vec::from_iter(reply.lines().skip(1)), [advice]);
-    world.run(Duration::from_secs(1));
-    world.expect(0, CONN, &[("reindex table t", "CREINDEXZ")]);
-}
-
-#[test]
-fn additions_of_format_3_are_refused_until_the_upgrade_is_finalized() {
-    let base = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::BASE };
-    let mut world = World::new();
-    world.add_with(|config| config.formats = base);
-    world.run(Duration::from_secs(1));
-    restart_with(&mut world, 0, FormatRange::RELEASE);
-    assert_eq!(formats(&world, 0), (2, 2));
-    world.connect(0, CONN);
-    let statements = [
-        ("select '10:20:'::pg_snapshot", "SELECT 1"),
-        ("select txid_snapshot('10:20:')", "SELECT 1"),
-        ("select pg_snapshot_xmin('10:20:')", "SELECT 1"),
-        ("select * from txid_snapshot_xip('10:20:12,15')", "SELECT 2"),
-        ("create table t (seen txid_snapshot[])", "CREATE TABLE"),
-    ];
-    // These messages prepare a statement with a parameter of the type `pg_snapshot`.
-    let oid = 5038u32.to_be_bytes();
-    let parse = [&b"P\0\0\0\x15\0select $1\0\0\x01"[..], &oid[..], &b"S\0\0\0\x04"[..]].concat();
-    let is_parse_refused = |world: &mut World| {
-        world.send(0, CONN, parse.clone());
-        world.run(Duration::from_secs(1));
-        world.received(0, CONN, "basalt upgrade finalize")
-    };
-    world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "basalt upgrade finalize")));
-    assert!(is_parse_refused(&mut world));
-
-    finalize(&mut world).unwrap();
-    assert_eq!(formats(&world, 0), (CURRENT, CURRENT));
-    world.expect(0, CONN, &statements);
-    assert!(!is_parse_refused(&mut world));
-}
-
-#[test]
-fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
-    let previous = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion(3) };
-    let mut world = World::new();
-    world.add_with(|config| config.formats = previous);
-    world.run(Duration::from_secs(1));
-    restart_with(&mut world, 0, FormatRange::RELEASE);
-    world.connect(0, CONN);
-    let schema = "create table t (id int primary key, v int); create domain d int;
-                  create function f(int) returns int immutable return $1; create index on t (f(id));
-                  create view w as select id from t";
-    world.expect(0, CONN, &[(schema, "CREATE VIEW"), ("set transaction_timeout = 0", "SET")]);
-    let statements = [
-        ("select json_array(1), '1' is json", "SELECT 1"),
-        ("select * from json_table('1', '$' columns (a int))", "SELECT 1"),
-        ("select any_value(1)", "SELECT 1"),
-        ("select uuidv7(), 'a'::xml", "SELECT 1"),
-        ("update t set v = 1 returning old.v", "UPDATE 0"),
-        ("merge into t using w on true when not matched by source then delete", "MERGE 0"),
-        ("create domain e d", "CREATE DOMAIN"),
-        ("alter table t alter v type d", "ALTER TABLE"),
-        ("alter table t set (row_versions = true)", "ALTER TABLE"),
-        ("create cast (text as int) with inout", "CREATE CAST"),
-        ("select total(v), group_concat(v::text) from t", "SELECT 1"),
-        ("select bucket_id from t", "SELECT 0"),
-        ("select col_1 from (select 1 + 1) as q", "SELECT 1"),
-        ("select pico_instance_uuid()", "SELECT 1"),
-        ("select 1 option (sql_motion_row_max = 1)", "SELECT 1"),
-        ("insert into t select 1, 1 where false on conflict do replace", "INSERT 0 0"),
-        ("delete from t indexed by t_pkey", "DELETE 0"),
-        ("do $$ begin let a = (select 1); end $$", "DO"),
-        ("create procedure p() as $$ delete from t $$", "CREATE PROCEDURE"),
-        ("create or replace function f(int) returns int immutable return -$1", "CREATE FUNCTION"),
-        ("create function g() returns int set transaction_timeout = 0 return 1", "CREATE FUNCTION"),
-        ("alter database basalt set transaction_timeout = '1h'", "ALTER DATABASE"),
-        ("select set_config('transaction_timeout', '1h', true)", "SELECT 1"),
-        ("set transaction_timeout = '1h'", "SET"),
-        ("set standard_conforming_strings = off", "SET"),
-    ];
-    world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "basalt upgrade finalize")));
-    finalize(&mut world).unwrap();
-    world.expect(0, CONN, &statements);
-}
-
-#[test]
-fn index_is_resolved_as_in_release_0_2_until_the_upgrade_is_finalized() {
-    let mut world = World::new();
-    world.add_with(|config| config.formats.newest = FormatVersion(3));
-    world.run(Duration::from_secs(1));
-    restart_with(&mut world, 0, FormatRange::RELEASE);
-    world.connect(0, CONN);
-    let setup = "create table t as select 1 as k; create publication p for table t";
-    let functions = super::concurrent_indexes::FUNCTIONS;
-    world.expect(0, CONN, &[(functions, "CREATE FUNCTION"), (setup, "CREATE PUBLICATION")]);
-    // Only a rewrite creates another stored table.
-    let rewrites = |world: &mut World| {
-        let count = |world: &World| {
-            world.state(0, |s| s.replicas.shard.as_ref().unwrap().store.tables().count())
-        };
-        let before = count(world);
-        world.expect(0, CONN, &[("begin; create index on t (stored(k))", "CREATE INDEX")]);
-        let during = count(world);
-        world.expect(0, CONN, &[("rollback", "ROLLBACK")]);
-        during > before
-    };
-    assert!(rewrites(&mut world));
-    let concurrent = "create index concurrently on t (stored(-k))";
-    world.expect(0, CONN, &[(concurrent, "cannot be built concurrently")]);
-    finalize(&mut world).unwrap();
-    assert!(!rewrites(&mut world));
-}
-
-/// A ring leader of release 0.2 would otherwise get another result, and fail every attempt.
-#[test]
-fn names_and_comments_are_those_of_release_0_2_until_the_upgrade_is_finalized() {
-    let mut world = World::new();
-    world.add_with(|config| config.formats.newest = FormatVersion(3));
-    world.run(Duration::from_secs(1));
-    restart_with(&mut world, 0, FormatRange::RELEASE);
-    world.connect(0, CONN);
-    let changes = "begin; create extension pgcrypto;
-        create table t (id int primary key, v int unique, w int unique deferrable);
-        alter table t drop constraint t_v_key, add unique (v),
-            drop constraint t_w_key, add unique (w) deferrable";
-    let names = "select string_agg(indexname, ' ' order by indexname) || '.' from pg_indexes
-        where tablename = 't'";
-    let comment = "select obj_description(oid) from pg_extension where extname = 'pgcrypto'";
-    let check = |world: &mut World, expected_names, expected_comment| {
-        let results = [(names, expected_names), (comment, expected_comment)];
-        world.expect(0, CONN, &[(changes, "ALTER TABLE")]);
-        world.expect(0, CONN, &results);
-        world.expect(0, CONN, &[("rollback", "ROLLBACK")]);
-    };
-    check(&mut world, "t_v_key1 t_w_key1.", "hashes, HMACs and random bytes");
-    finalize(&mut world).unwrap();
-    check(&mut world, "t_v_key t_w_key.", "hashes, ciphers and random bytes");
-}
-
-#[test]
 fn unknown_request_gets_an_error() {
     let mut world = three_instances();
     let reply = command(&mut world, 0, Body::Unsupported { request: Some(9) });
@@ -330,4 +175,113 @@ fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
         world.run(Duration::from_secs(1));
         assert!(world.received(sender, CONN, "4242"), "{:?}", world.response(sender, CONN));
     }
+}
+
+#[test]
+fn old_cluster_runs_no_sql_until_all_members_run_this_release() {
+    let mut world = World::new();
+    for _ in 0..3 {
+        world.add_with(|config| {
+            (config.replication_factor, config.formats.newest) = (3, FormatVersion::BASE);
+        });
+        world.run(Duration::from_secs(1));
+    }
+    world.kill(2);
+    (0..2).for_each(|at| restart_with(&mut world, at, OLD));
+    world.run(Duration::from_secs(10));
+    assert_eq!(formats(&world, 0), (2, 2));
+    assert!(world.state(0, State::not_ready_reason).unwrap().contains("run this release"));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("select 1", "while the cluster uses format 2")]);
+
+    super::operations::expel(&mut world, 2, false).unwrap();
+    world.run(Duration::from_secs(10));
+    let previous = FormatVersion::PREVIOUS.0;
+    assert_eq!([0, 1].map(|at| formats(&world, at)), [(previous, previous); 2]);
+    assert_eq!(world.state(0, State::not_ready_reason), None);
+    world.expect(0, CONN, &[("create table t as select 1 as v", "SELECT 1")]);
+}
+
+/// Returns a cluster of two replica sets in the previous format that runs this release, and has
+/// executed `setup`.
+fn unfinalized_cluster(setup: &str) -> World {
+    let mut world = World::new();
+    for _ in 0..2 {
+        world.add_with(|config| config.formats = FormatRange::PREVIOUS_RELEASE);
+        world.run(Duration::from_secs(1));
+    }
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[(&format!("{setup}; select 'done'"), "done")]);
+    (0..2).for_each(|at| restart_with(&mut world, at, FormatRange::RELEASE));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("set enable_seqscan = off", "SET")]);
+    world
+}
+
+fn uses_index(world: &mut World, table: &str, condition: &str) -> bool {
+    world.returns(0, CONN, &format!("explain select * from {table} where {condition}"), "_idx")
+}
+
+#[test]
+fn index_with_changed_results_is_unused_until_it_is_rebuilt() {
+    let mut world = unfinalized_cluster(&format!(
+        "{};
+        create table t (id int primary key, name text, v int);
+        insert into t select g, 'N' || g, g from generate_series(1, 99) g;
+        create index on t (right(name, v)); create index on t (stored(v));
+        create index on t (right(name, 1));
+        create index on t (v) where right(name, v) = 'N1';
+        create table p (id int, name text) partition by range (id);
+        create table p1 partition of p default; create index on p (right(name, id));
+        create materialized view m as select name, v from t; create index on m (right(name, v))",
+        super::concurrent_indexes::FUNCTIONS
+    ));
+    let affected = [
+        ("t", "right(name, v) = 'N7'"),
+        ("t", "stored(v) = 7"),
+        ("t", "v = 1 and right(name, v) = 'N1'"),
+        ("p", "right(name, id) = 'N7'"),
+        ("m", "right(name, v) = 'N7'"),
+    ];
+    let uses = |world: &mut World| affected.map(|(table, test)| uses_index(world, table, test));
+    assert_eq!(uses(&mut world), [false; 5]);
+    assert!(uses_index(&mut world, "t", "right(name, 1) = '7'"));
+    assert!(super::operations::status(&mut world).contains("2 more have indexes of an earlier"));
+
+    // An open transaction delays the rebuild of its table, which a restart then interrupts.
+    world.connect(1, ConnId(8));
+    world.expect(1, ConnId(8), &[("begin; lock table t in row exclusive mode", "LOCK TABLE")]);
+    finalize(&mut world).unwrap();
+    world.run(Duration::from_secs(5));
+    assert_eq!(uses(&mut world), [false, false, false, true, true]);
+    restart_with(&mut world, 0, FormatRange::RELEASE);
+    restart_with(&mut world, 1, FormatRange::RELEASE);
+    world.run(Duration::from_secs(30));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("set enable_seqscan = off", "SET")]);
+    assert_eq!(uses(&mut world), [true; 5]);
+    world.expect(0, CONN, &[("select name from t where right(name, v) = 'N7'", "N7")]);
+}
+
+#[test]
+fn new_index_on_a_table_of_the_previous_format_needs_no_rebuild() {
+    let mut world = unfinalized_cluster("create table t (id int primary key, name text)");
+    finalize(&mut world).unwrap();
+    world.expect(0, CONN, &[("begin; create index on t (right(name, id))", "CREATE INDEX")]);
+    assert!(uses_index(&mut world, "t", "right(name, id) = 'a'"));
+}
+
+#[test]
+fn outdated_unique_index_is_still_an_arbiter() {
+    let mut world = unfinalized_cluster(&format!(
+        "{};
+        create table t (id int primary key, k int, v int); insert into t values (1, 1, 1);
+        create unique index on t (stored(k)); create unique index on t (v) where stored(v) < 0",
+        super::concurrent_indexes::FUNCTIONS
+    ));
+    let upserts = [
+        "insert into t values (2, 1, 2) on conflict (stored(k)) do nothing",
+        "insert into t values (2, 2, 1) on conflict (v) where stored(v) < 0 do nothing",
+    ];
+    world.expect(0, CONN, &upserts.map(|sql| (sql, "INSERT 0 0")));
 }

@@ -158,6 +158,7 @@ impl GlobalIndex {
             security: Default::default(),
             partitioning: Default::default(),
             version: source.version,
+            expression_format: Default::default(),
             type_pins: Default::default(),
         };
         let layout = RowLayout::new(&table.columns, table.version.0 as u16);

@@ -600,6 +600,9 @@ pub struct TableDef {
     pub partitioning: Partitioning,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
+    /// The format of the cluster when the stored values of all index expressions were last known to
+    /// be current. It is the default for a table of a format that did not record this.
+    pub expression_format: FormatVersion,
     /// The row type and the types of the columns. See [`TableDef::pin_types`].
     pub type_pins: TypePins,
 }
@@ -632,6 +635,7 @@ impl TableDef {
             partitioning: Default::default(),
             security: Default::default(),
             version: CatalogVersion(0),
+            expression_format: FormatVersion::default(),
             type_pins: TypePins::default(),
         }
     }

@@ -320,6 +320,8 @@ wire_struct!(TableDef {
     security,
     partitioning,
     version,
+    #[since(5)]
+    expression_format,
 } derive type_pins by with_pinned_types);
 
 #[cfg(test)]
@@ -420,6 +422,7 @@ mod tests {
             security: Default::default(),
             partitioning: Default::default(),
             version: CatalogVersion(7),
+            expression_format: Default::default(),
             type_pins: Default::default(),
         };
         let mut w = Writer::new();

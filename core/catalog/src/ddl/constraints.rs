@@ -65,11 +65,7 @@ impl Resolver<'_> {
                 Ok(())
             }
             ConstraintRequest::Unique(unique) => {
-                let mut names = NameAllocator::for_indexes_of(
-                    &self.catalog.tables,
-                    &builder.table,
-                    self.format,
-                );
+                let mut names = NameAllocator::for_indexes_of(&self.catalog.tables, &builder.table);
                 let index = self.unique_constraint(&builder.table, unique, &mut names)?;
                 if let Some(name) = &unique.name {
                     check_constraint_name(&builder.table, name)?;

@@ -18,7 +18,7 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let table = &builder.table;
         self.check_create_in(&table.schema)?;
-        let mut names = NameAllocator::for_indexes_of(&self.catalog.tables, table, self.format);
+        let mut names = NameAllocator::for_indexes_of(&self.catalog.tables, table);
         let (index, hidden) = self.build_index_def(table, request, &mut names)?;
         if index.name != table.primary_key_name {
             check_constraint_name(table, &index.name)?;

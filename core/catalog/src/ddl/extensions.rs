@@ -164,7 +164,7 @@ impl<'a> Resolver<'a> {
         let (oid, schema) = (self.allocate_oid(), schema.to_owned());
         let def = ExtensionDef { oid, extension, schema, owner: self.requester };
         self.check_extension_schema(&def)?;
-        let text = Some(super::format3::extension_comment(extension, self.format).to_owned());
+        let text = Some(extension.description().to_owned());
         let comment = Comment { class: PG_EXTENSION, oid, text };
         Ok(SchemaOp::batch(vec![SchemaOp::PutExtension(def), SchemaOp::PutComment(comment)]))
     }

@@ -290,7 +290,7 @@ impl Resolver<'_> {
     }
 
     /// Returns the table whose first row records how far the source's stream has been applied. For
-    /// a live copy, the table is cold, because release 0.2 also stores large transactions in it.
+    /// a live copy, the table is cold, because it may hold stored batches.
     fn progress_table(&self, is_live_copy: bool) -> SqlResult<TableRef> {
         let columns = progress_columns();
         Ok(Arc::new(TableDef {

@@ -23,7 +23,6 @@ mod exclusions;
 mod expiry;
 mod extensions;
 mod foreign_keys;
-pub mod format3;
 mod functions;
 mod global_indexes;
 mod guarded_keys;

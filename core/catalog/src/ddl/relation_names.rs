@@ -7,13 +7,12 @@
 use super::Relation;
 use std::collections::BTreeSet;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::limits::NAME_BYTES_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_types::schema::TableDef;
 use basalt_types::text_format::truncate_utf8;
 
-use super::{SchemaOp, Tables, check_name, format3};
+use super::{SchemaOp, Tables, check_name};
 use crate::catalog::Catalog;
 
 /// Allocates relation names in one schema, avoiding both existing relations and the names that the
@@ -32,17 +31,11 @@ impl<'a> NameAllocator<'a> {
     }
 
     /// Returns an allocator for new indexes of `table`, as the statement has left it so far. The
-    /// names of the indexes that the statement has dropped are free, if the cluster's `format`
-    /// allows it.
-    pub fn for_indexes_of(
-        tables: &'a Tables,
-        table: &'a TableDef,
-        format: FormatVersion,
-    ) -> NameAllocator<'a> {
-        let altered = format3::reuses_index_names(format).then_some(table.id);
-        let key = (altered.is_some() && table.has_primary_key()).then_some(&table.primary_key_name);
+    /// names of the indexes that the statement has dropped are free.
+    pub fn for_indexes_of(tables: &'a Tables, table: &'a TableDef) -> NameAllocator<'a> {
+        let key = table.has_primary_key().then_some(&table.primary_key_name);
         let reserved = table.indexes.iter().map(|index| &index.name).chain(key).cloned().collect();
-        NameAllocator { tables, schema: &table.schema, reserved, altered }
+        NameAllocator { tables, schema: &table.schema, reserved, altered: Some(table.id) }
     }
 
     fn is_free(&self, name: &str) -> bool {

@@ -213,6 +213,7 @@ impl Resolver<'_> {
             security: Default::default(),
             partitioning: Default::default(),
             version: self.version,
+            expression_format: basalt_expr::changed_results::recorded_format(self.format),
             type_pins: Default::default(),
         };
         table.constraints.expiry = super::expiry::declared(request.expires_at.as_ref());

@@ -121,6 +121,7 @@ impl Resolver<'_> {
             security: Default::default(),
             partitioning: Default::default(),
             version: self.version,
+            expression_format: Default::default(),
             type_pins: Default::default(),
         })
     }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
+use basalt_expr::changed_results;
 use basalt_expr::index_expression::{is_always_computable, is_computable};
 use basalt_types::partition::LEAF_KEY_COLUMN;
 use basalt_types::schema::{
@@ -44,7 +45,7 @@ use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
 use super::guarded_keys::{guarded_key, is_guarded};
 use super::resolve::{check_column_count, expression_column};
-use super::{BackfillSpec, IndexExpression, Resolver, SchemaOp, format3};
+use super::{BackfillSpec, IndexExpression, Resolver, SchemaOp};
 
 /// The number of dropped columns beyond which a table is rewritten, so that they cost little.
 const DROPPED_COLUMNS_MAX: usize = 64;
@@ -109,12 +110,15 @@ pub(super) struct TableBuilder {
     pub has_unfilled_index: bool,
     /// The changes to other relations that accompany the new definition of the altered table.
     pub related_ops: Vec<SchemaOp>,
+    /// The columns that were [outdated](changed_results) before the statement.
+    outdated: Vec<ColumnIndex>,
 }
 
 impl TableBuilder {
     pub fn new(mut table: TableDef) -> TableBuilder {
         table.reduce_to_declared_key();
         TableBuilder {
+            outdated: changed_results::outdated_columns(&table).collect(),
             values: vec![ColumnValueSource::Unchanged; table.columns.len()],
             table,
             dropped: BTreeSet::new(),
@@ -229,8 +233,12 @@ impl TableBuilder {
         // The default key also depends on the types of the primary key's columns.
         self.update_default_distribution_key();
         complete_stored_key(&mut self.table)?;
-        let needs_rewrite = self.needs_rewrite()
-            || self.has_unfilled_index && format3::rewrites_for_index(resolver.format);
+        let is_replaced = |at| self.converted.contains(at) || self.dropped.contains(at);
+        // A partitioned table has no rows of its own.
+        if self.outdated.iter().all(is_replaced) || self.table.is_partitioned() {
+            self.table.expression_format = changed_results::recorded_format(resolver.format);
+        }
+        let needs_rewrite = self.needs_rewrite();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
                 _ if needs_rewrite => column.missing = None,

@@ -77,6 +77,7 @@ impl Resolver<'_> {
             security: Default::default(),
             partitioning: Default::default(),
             version: self.version,
+            expression_format: basalt_expr::changed_results::recorded_format(self.format),
             type_pins: Default::default(),
         };
         let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();

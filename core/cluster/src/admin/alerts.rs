@@ -111,6 +111,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     add_load_alerts(view, &mut alerts);
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
+    alerts.extend(outdated_index_alert(&view.ring.catalog));
     alerts.sort();
     alerts
 }
@@ -192,6 +193,18 @@ fn upgrade_alert(view: &ClusterView<'_>) -> Option<Alert> {
         }
     };
     let text = format!("the upgrade to format {format} is not finalized: {next_step}");
+    Some(Alert::new(AlertSeverity::Notice, text))
+}
+
+fn outdated_index_alert(catalog: &Catalog) -> Option<Alert> {
+    let tables = catalog.databases.relations().map(|table| table.id);
+    let mut outdated = tables.filter(|id| catalog.databases.has_outdated_indexes(*id));
+    let first = super::table_label(catalog, outdated.next()?)?;
+    let subject = match outdated.count() {
+        0 => format!("table {first} has"),
+        more => format!("table {first} and {more} more have"),
+    };
+    let text = format!("{subject} indexes of an earlier release, which are unused until rebuilt");
     Some(Alert::new(AlertSeverity::Notice, text))
 }
 

@@ -55,8 +55,7 @@ pub fn balance_load(view: &GovernorView<'_>) -> Vec<Step> {
 }
 
 fn is_enabled(ring: &RingState, tier: &Tier) -> bool {
-    ring.format() >= BucketMove::FORMAT
-        && ring.tier_bool(parameters::MOVE_BUCKETS, &tier.name)
+    ring.tier_bool(parameters::MOVE_BUCKETS, &tier.name)
         && ring.tier_number(parameters::BALANCE_LOAD_PERIOD, &tier.name) > 0
 }
 

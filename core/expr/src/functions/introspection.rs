@@ -49,9 +49,9 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(637, "pg_index_has_property", &[REGCLASS, TEXT], BOOL),
     Function::catalog(638, "pg_index_column_has_property", &[REGCLASS, INT4, TEXT], BOOL),
     Function::catalog(2332, "pg_relation_size", &[REGCLASS, TEXT], SqlType::Int8).volatile(),
-    Function::catalog(817, "current_query", &[], TEXT).since(4),
-    Function::catalog(2196, "inet_client_addr", &[], SqlType::Inet).since(4),
-    Function::catalog(2197, "inet_client_port", &[], INT4).since(4),
+    Function::catalog(817, "current_query", &[], TEXT),
+    Function::catalog(2196, "inet_client_addr", &[], SqlType::Inet),
+    Function::catalog(2197, "inet_client_port", &[], INT4),
     Function::catalog(2198, "inet_server_addr", &[], SqlType::Inet),
     Function::catalog(2199, "inet_server_port", &[], INT4),
     // These belong to `information_schema`.

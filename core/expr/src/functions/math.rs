@@ -146,7 +146,7 @@ pub(super) static ROWS: &[Function] = &[
     row(1194, "log10", &[FLOAT8], FLOAT8, |a, _| float_log(a, f64::log10)),
     row(320, "width_bucket", &[FLOAT8, FLOAT8, FLOAT8, INT4], INT4, |a, _| float_bucket(a)),
     row(1610, "pi", &[], FLOAT8, |_, _| Ok(Datum::Float8(std::f64::consts::PI))),
-    row(16_357, "basalt_sample_blocks", &[FLOAT8], SqlType::Bool, is_sampled).volatile().since(4),
+    row(16_357, "basalt_sample_blocks", &[FLOAT8], SqlType::Bool, is_sampled).volatile(),
     row(1598, "random", &[], FLOAT8, |_, context| random(context)).volatile(),
     row(1724, "numeric_add", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::add)),
     row(1725, "numeric_sub", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::subtract)),

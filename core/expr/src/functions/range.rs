@@ -59,8 +59,8 @@ pub(crate) static ROWS: &[Function] = &[
     row(4289, "tstzmultirange", &[], TstzMultirange, |a, _| construct_multirange(a)),
     row(4291, "tstzmultirange", &[TstzRange], TstzMultirange, |a, _| construct_multirange(a)).non_strict().variadic(),
     // The constructors of the user-defined types. The first argument only has the type.
-    row(16_358, crate::RANGE_CONSTRUCTOR, &[RANGE, ELEMENT, ELEMENT], RANGE, |a, _| construct_range(&a[1..])).non_strict().since(4),
-    row(16_359, crate::RANGE_CONSTRUCTOR, &[RANGE, ELEMENT, ELEMENT, Text], RANGE, |a, _| construct_range(&a[1..])).non_strict().since(4),
+    row(16_358, crate::RANGE_CONSTRUCTOR, &[RANGE, ELEMENT, ELEMENT], RANGE, |a, _| construct_range(&a[1..])).non_strict(),
+    row(16_359, crate::RANGE_CONSTRUCTOR, &[RANGE, ELEMENT, ELEMENT, Text], RANGE, |a, _| construct_range(&a[1..])).non_strict(),
     row(3848, "lower", &[RANGE], ELEMENT, |a, _| bound(a, |hull| hull.lower)),
     row(3849, "upper", &[RANGE], ELEMENT, |a, _| bound(a, |hull| hull.upper)),
     row(3850, "isempty", &[RANGE], BOOL, |a, _| Ok(Datum::Bool(ranges(a, 0)?.is_empty()))),

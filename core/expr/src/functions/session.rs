@@ -32,13 +32,13 @@ pub(super) static ROWS: &[Function] = &[
     // The age is always 0, because Basalt has no transaction ID wraparound.
     row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
     // Tables are never vacuumed, so these times are also NULL in `pg_stat_all_tables`.
-    row(2781, "pg_stat_get_last_vacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
-    row(2782, "pg_stat_get_last_autovacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
-    Function::catalog(2783, "pg_stat_get_last_analyze_time", &[SqlType::Oid], SqlType::TimestampTz).since(4),
-    Function::catalog(2784, "pg_stat_get_last_autoanalyze_time", &[SqlType::Oid], SqlType::TimestampTz).since(4),
+    row(2781, "pg_stat_get_last_vacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable(),
+    row(2782, "pg_stat_get_last_autovacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable(),
+    Function::catalog(2783, "pg_stat_get_last_analyze_time", &[SqlType::Oid], SqlType::TimestampTz),
+    Function::catalog(2784, "pg_stat_get_last_autoanalyze_time", &[SqlType::Oid], SqlType::TimestampTz),
     // The result has the text of each record, which the binder converts.
-    Function::catalog(3354, "pg_ls_waldir", &[], SqlType::TextArray).since(4),
-    row(3939, "mxid_age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable().since(4),
+    Function::catalog(3354, "pg_ls_waldir", &[], SqlType::TextArray),
+    row(3939, "mxid_age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
     row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).non_strict().variadic(),
     row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).non_strict().variadic(),
 ];

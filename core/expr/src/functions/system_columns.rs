@@ -19,13 +19,13 @@ pub static HIDDEN_KEY: &Function = &ROWS[1];
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(16_310, "row_identifier", &[ANY], Tid, |a, _| Ok(tid::from_key(a))).variadic(),
-    row(16_319, "basalt_hidden_key", &[], Uuid, |_, c| hidden_key(c)).volatile().since(4),
+    row(16_319, "basalt_hidden_key", &[], Uuid, |_, c| hidden_key(c)).volatile(),
     row(16_311, "row_identifier_int8", &[Tid, Int4], Int8, |a, _| key_column(a, |v| matches!(v, Datum::Int8(_)))),
     row(16_312, "row_identifier_text", &[Tid, Int4], Text, |a, _| key_column(a, |v| matches!(v, Datum::Text(_)))),
     row(16_313, "row_identifier_uuid", &[Tid, Int4], Uuid, |a, _| key_column(a, |v| matches!(v, Datum::Uuid(_)))),
     row(1319, "xideqint4", &[Xid, Int4], Bool, |a, _| is_same_xid(a).map(Datum::Bool)),
     row(3309, "xidneqint4", &[Xid, Int4], Bool, |a, _| is_same_xid(a).map(|is_same| Datum::Bool(!is_same))),
-    row(15_410, "basalt_row_version", &[], Xid, |_, c| row_version(c)).volatile().since(4),
+    row(15_410, "basalt_row_version", &[], Xid, |_, c| row_version(c)).volatile(),
 ];
 
 /// Returns the comparison `left op right`. If it compares `ctid` with a bound in the last block,

@@ -16,21 +16,21 @@ use crate::step_budget::value_steps;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    Function::catalog(5061, "pg_current_snapshot", &[], PgSnapshot).since(3),
-    row(5062, "pg_snapshot_xmin", &[PgSnapshot], Xid8, |a, _| Ok(lsn::to_datum(snapshot(a, 0)?.xmin))).since(3),
-    row(5063, "pg_snapshot_xmax", &[PgSnapshot], Xid8, |a, _| Ok(lsn::to_datum(snapshot(a, 0)?.xmax))).since(3),
-    row(5064, "pg_snapshot_xip", &[PgSnapshot], Xid8Array, |a, c| running(a, lsn::to_datum, c)).since(3),
+    Function::catalog(5061, "pg_current_snapshot", &[], PgSnapshot),
+    row(5062, "pg_snapshot_xmin", &[PgSnapshot], Xid8, |a, _| Ok(lsn::to_datum(snapshot(a, 0)?.xmin))),
+    row(5063, "pg_snapshot_xmax", &[PgSnapshot], Xid8, |a, _| Ok(lsn::to_datum(snapshot(a, 0)?.xmax))),
+    row(5064, "pg_snapshot_xip", &[PgSnapshot], Xid8Array, |a, c| running(a, lsn::to_datum, c)),
     row(5065, "pg_visible_in_snapshot", &[Xid8, PgSnapshot], Bool, |a, _| {
         Ok(Datum::Bool(snapshot(a, 1)?.is_visible(lsn::from_datum(&a[0])?)))
-    }).since(3),
-    Function::catalog(2944, "txid_current_snapshot", &[], TxidSnapshot).since(3),
-    row(2945, "txid_snapshot_xmin", &[TxidSnapshot], Int8, |a, _| Ok(bigint(snapshot(a, 0)?.xmin))).since(3),
-    row(2946, "txid_snapshot_xmax", &[TxidSnapshot], Int8, |a, _| Ok(bigint(snapshot(a, 0)?.xmax))).since(3),
-    row(2947, "txid_snapshot_xip", &[TxidSnapshot], Int8Array, |a, c| running(a, bigint, c)).since(3),
+    }),
+    Function::catalog(2944, "txid_current_snapshot", &[], TxidSnapshot),
+    row(2945, "txid_snapshot_xmin", &[TxidSnapshot], Int8, |a, _| Ok(bigint(snapshot(a, 0)?.xmin))),
+    row(2946, "txid_snapshot_xmax", &[TxidSnapshot], Int8, |a, _| Ok(bigint(snapshot(a, 0)?.xmax))),
+    row(2947, "txid_snapshot_xip", &[TxidSnapshot], Int8Array, |a, c| running(a, bigint, c)),
     row(2948, "txid_visible_in_snapshot", &[Int8, TxidSnapshot], Bool, |a, _| {
         Ok(Datum::Bool(snapshot(a, 1)?.is_visible(integer(a, 0)?.cast_unsigned())))
-    }).since(3),
-    Function::catalog(16_342, "basalt_track_transaction_ids", &[Bool], Void).volatile().since(3),
+    }),
+    Function::catalog(16_342, "basalt_track_transaction_ids", &[Bool], Void).volatile(),
 ];
 
 fn snapshot(args: &[Datum], at: usize) -> SqlResult<SnapshotRef<'_>> {

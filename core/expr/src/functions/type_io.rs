@@ -13,34 +13,33 @@ use crate::function::{ANY, Function, row};
 
 macro_rules! input {
     ($oid:literal, $name:literal, $ty:ident) => {
-        row($oid, $name, &[SqlType::Text], SqlType::$ty, |a, c| parse(SqlType::$ty, a, c)).since(4)
+        row($oid, $name, &[SqlType::Text], SqlType::$ty, |a, c| parse(SqlType::$ty, a, c))
     };
 }
 
 macro_rules! input_with_typmod {
     ($oid:literal, $name:literal, $ty:ident) => {{
         let args = &[SqlType::Text, SqlType::Oid, SqlType::Int4];
-        row($oid, $name, args, SqlType::$ty, |a, c| parse(SqlType::$ty, a, c)).since(4)
+        row($oid, $name, args, SqlType::$ty, |a, c| parse(SqlType::$ty, a, c))
     }};
 }
 
 macro_rules! output {
     ($oid:literal, $name:literal, $ty:ident) => {
         row($oid, $name, &[SqlType::$ty], SqlType::Text, |a, c| Ok(print(SqlType::$ty, a, c)))
-            .since(4)
     };
 }
 
 macro_rules! send {
     ($oid:literal, $name:literal, $ty:ident) => {
-        row($oid, $name, &[SqlType::$ty], SqlType::Bytea, |a, _| send(SqlType::$ty, a)).since(4)
+        row($oid, $name, &[SqlType::$ty], SqlType::Bytea, |a, _| send(SqlType::$ty, a))
     };
 }
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    row(16_317, "basalt_output", &[ANY, SqlType::Oid], SqlType::Text, |a, c| Ok(print(type_of(a)?, a, c))).stable().since(4),
-    row(16_318, "basalt_send", &[ANY, SqlType::Oid], SqlType::Bytea, |a, _| send(type_of(a)?, a)).since(4),
+    row(16_317, "basalt_output", &[ANY, SqlType::Oid], SqlType::Text, |a, c| Ok(print(type_of(a)?, a, c))).stable(),
+    row(16_318, "basalt_send", &[ANY, SqlType::Oid], SqlType::Bytea, |a, _| send(type_of(a)?, a)),
     input!(1242, "boolin", Bool),
     send!(2437, "boolsend", Bool),
     input!(38, "int2in", Int2),

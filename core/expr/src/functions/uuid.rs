@@ -19,13 +19,13 @@ const UNIX_MILLIS: i64 = 946_684_800_000;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    row(6428, "uuidv4", &[], UUID, |_, c| random_uuid(c)).volatile().since(4),
-    row(6429, "uuidv7", &[], UUID, version_7).volatile().since(4),
-    row(6430, "uuidv7", &[SqlType::Interval], UUID, version_7).volatile().since(4),
-    row(6342, "uuid_extract_timestamp", &[UUID], SqlType::TimestampTz, |a, _| timestamp(a)).since(4),
+    row(6428, "uuidv4", &[], UUID, |_, c| random_uuid(c)).volatile(),
+    row(6429, "uuidv7", &[], UUID, version_7).volatile(),
+    row(6430, "uuidv7", &[SqlType::Interval], UUID, version_7).volatile(),
+    row(6342, "uuid_extract_timestamp", &[UUID], SqlType::TimestampTz, |a, _| timestamp(a)),
     row(6343, "uuid_extract_version", &[UUID], SqlType::Int2, |a, _| {
         Ok(version(number(a)?).map_or(Datum::Null, Datum::Int2))
-    }).since(4),
+    }),
 ];
 
 /// Returns a version 7 UUID for the current time, shifted by the interval in `args` if there is

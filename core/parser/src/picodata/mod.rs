@@ -54,8 +54,6 @@ const TUNING_PARAMETERS: [&str; 7] = [
 #[derive(Default)]
 pub struct Clauses {
     pub options: StatementOptions,
-    /// Whether the statement has a clause that release 0.2 does not parse.
-    pub needs_format_4: bool,
     /// Whether a `DO` has a clause that only a [`Block`] can have.
     is_block: bool,
     if_not_exists: bool,
@@ -87,7 +85,6 @@ pub fn translate(
     }
     clauses.options = options.unwrap_or_default();
     clauses.is_block |= options.is_some();
-    clauses.needs_format_4 = !edits.is_empty() || clauses.options.needs_format_4();
     let (mut translated, mut from) = (Vec::with_capacity(tokens.len()), 0);
     for (range, new) in edits {
         // Clauses overlap only in a statement that is invalid in any case.
@@ -129,9 +126,7 @@ pub fn finish(stmt: &mut Stmt, clauses: &mut Clauses) -> SqlResult<()> {
                 }
                 _ => return Ok(()),
             };
-            let count = parameters.len();
             parameters.retain(|(name, _)| !TUNING_PARAMETERS.contains(&name.as_str()));
-            clauses.needs_format_4 |= parameters.len() < count;
         }
         Stmt::Definition(definition, _) => match &mut **definition {
             Definition::Function(FunctionStmt::Create(create)) => {

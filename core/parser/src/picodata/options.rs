@@ -68,19 +68,12 @@ impl ReadPreference {
 pub struct StatementOptions {
     pub forward: Option<ForwardMode>,
     pub read_preference: Option<ReadPreference>,
-    /// Whether the clause raises or lowers one of the [`LIMITS`].
-    has_limit: bool,
 }
 
 impl StatementOptions {
     /// Returns whether an option affects the instances on which the statement runs.
     pub fn chooses_instances(self) -> bool {
         self.forward.is_some() || self.read_preference.is_some()
-    }
-
-    /// Returns whether there is an option that release 0.2 does not parse.
-    pub fn needs_format_4(self) -> bool {
-        self.has_limit || self.read_preference.is_some()
     }
 }
 
@@ -148,9 +141,7 @@ pub fn extract(
                 Some(ReadPreference::from_name(text).ok_or_else(|| invalid(hint))?);
         } else if !LIMITS.iter().any(|limit| is_word(name, limit)) {
             return Err(error::unexpected(source, name));
-        } else if text.parse::<u64>().is_ok() {
-            options.has_limit = true;
-        } else {
+        } else if text.parse::<u64>().is_err() {
             return Err(invalid("The limit must be a nonnegative integer."));
         }
     }

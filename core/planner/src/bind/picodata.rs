@@ -57,14 +57,13 @@ struct StepColumn {
 }
 
 impl Binder<'_> {
-    /// Fails with `0A000` if Picodata's `feature` is used in a stored definition, or in a cluster
-    /// whose older instances would reject it.
+    /// Fails with `0A000` if Picodata's `feature` is used in a stored definition.
     fn check_picodata(&self, feature: &str) -> SqlResult<()> {
         if self.resolution.is_some() {
             return Err(SqlError::unsupported(format_args!("{feature} in a stored definition"))
                 .with_hint("Use PostgreSQL's equivalent."));
         }
-        self.check_new_syntax(feature)
+        Ok(())
     }
 
     /// Binds the name `parts`, for which PostgreSQL's rules give `error`. Returns that error if the

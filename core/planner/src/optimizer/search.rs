@@ -514,9 +514,7 @@ impl Search<'_> {
         let below = Goal { fraction, is_limit: true, ..Goal::ALL };
         let estimate = self.plan(input, &below).estimate.limited(wanted);
         let catalog = self.estimator.catalog;
-        if catalog.planner_settings().enable_indexscan
-            && catalog.cluster_format() >= basalt_plan::nearest::SINCE
-        {
+        if catalog.planner_settings().enable_indexscan {
             basalt_plan::nearest::choose(input, wanted);
         }
         Planned { estimate, is_ordered: goal.order.is_empty() }

@@ -61,9 +61,6 @@ impl Settings {
             "role" => ("role", self.present_name(1, value)),
             name => (name, value),
         });
-        // Every recent dump assigns this default, and release 0.2 does not know the setting.
-        let builtin =
-            builtin.filter(|(name, value)| *name != "transaction_timeout" || *value != "0");
         builtin.chain(custom.map(|(name, value)| (name.as_str(), value)))
     }
 }

@@ -18,8 +18,7 @@ use crate::txn::ShardEntry;
 
 impl ShardReplica {
     /// Like [`ShardReplica::write_intents`], for writes that replicas apply only after the
-    /// decision. Their tables must be in memory and have intents. The replica set must have the
-    /// format [`DEFERRED_WRITES_SINCE`](crate::txn::entry::DEFERRED_WRITES_SINCE).
+    /// decision. Their tables must be in memory and have intents.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.

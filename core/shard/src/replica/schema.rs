@@ -32,7 +32,6 @@ use super::ShardReplica;
 use crate::index_build::IndexBuild;
 use crate::schema_change::{FENCED, SchemaChange, ShardDraft, StorageOp};
 use crate::txn::ShardEntry;
-use crate::txn::entry::COMPRESSION_SINCE;
 
 /// The share of the memory for rows, in percent, up to which an index build runs while no log entry
 /// waits for it. The leader is likely to roll back an index that needs more.
@@ -114,12 +113,7 @@ impl ShardReplica {
         writes: &WriteBlock,
     ) -> Result<LogIndex, ProposeError> {
         let timestamp = self.next_stamp(now, writes.len() as u64);
-        let entry = if self.format() >= COMPRESSION_SINCE {
-            self.compressor.encode_fill(timestamp, transaction, writes)
-        } else {
-            let writes = writes.clone();
-            ShardEntry::Fill { timestamp, transaction, writes, is_compressed: false }.encode()
-        };
+        let entry = self.compressor.encode_fill(timestamp, transaction, writes);
         // The store keeps the uncompressed block until the entry has committed.
         let index = self.append_with_size(now, entry, writes.size())?;
         self.store_fill(index, timestamp, writes);

@@ -18,7 +18,6 @@ use bytes::Bytes;
 
 use super::{ShardReplica, SharedEntry, TURN_ROWS};
 use crate::txn::ShardEntry;
-use crate::txn::entry::STEPS_SINCE;
 
 /// The size in bytes above which steps are not joined, because each addition copies the entry.
 const SHARED_BYTES_MAX: usize = 8 << 10;
@@ -40,8 +39,7 @@ impl ShardReplica {
             entry.len() + step.len() <= SHARED_BYTES_MAX && earlier_rows + rows <= TURN_ROWS
         };
         let unsent = self.group.node().unsent_last(index).filter(has_room);
-        let Some(entry) = unsent.filter(|_| self.format() >= STEPS_SINCE && !may_be_recorded)
-        else {
+        let Some(entry) = unsent.filter(|_| !may_be_recorded) else {
             let index = self.append(now, step)?;
             self.shared_entry = SharedEntry { index, rows };
             return Ok(index);

@@ -127,7 +127,7 @@ impl MembershipState {
                 hears_recipient: rpc.reachability.hears(to),
                 suspects: Vec::new(),
                 reached: Vec::new(),
-                boot: rpc.own_boot(replicas),
+                boot: Some(rpc.own_boot()),
                 memory: None,
             };
             rpc.send(env, replicas, address, Lane::Fast, Body::Hello(hello));

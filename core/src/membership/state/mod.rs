@@ -39,6 +39,7 @@ pub struct MembershipState {
     discovery: Discovery,
     pub(super) peer_file: PeerFile,
     pub(super) format_file: FormatFile,
+    pub migrations: MigrationState,
     pub(super) reports: ReportState,
     /// Whether the instance started with no trace of a cluster in its data directory.
     pub(super) is_new: bool,
@@ -104,6 +105,18 @@ impl MembershipState {
     pub fn join_reply_count(&self) -> usize {
         self.join_replies.len()
     }
+}
+
+/// The progress of the migrations that follow an upgrade or the restore of an old backup.
+#[derive(Default)]
+pub struct MigrationState {
+    pub is_running: bool,
+    /// The earliest time of the next search for a migration that is due.
+    pub next_search: Mono,
+    /// The catalog that was last searched for outdated indexes.
+    pub searched: Option<std::sync::Arc<basalt_catalog::catalog::Catalog>>,
+    /// The tables that have outdated indexes, each with the earliest time of its next rebuild.
+    pub outdated: BTreeMap<basalt_base::TableId, Mono>,
 }
 
 /// The state of the `format` file.

@@ -12,7 +12,6 @@
 //! - No statement has buffered writes to the table, which would hide the rows.
 //! - There is no slot, because the change feed takes filled rows for those of a rewrite.
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlResult, TableId};
 use basalt_cluster::draft::Draft;
 use basalt_plan::Prepared;
@@ -25,9 +24,6 @@ use crate::txn::commit::large_commit::{entry_batch_len, is_large};
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::remote::fill::fill;
 use crate::wait::{self, unless_interrupted};
-
-/// The first format whose leaders do not validate a transaction's reads against its own fills.
-const DIRECT_LOADS_SINCE: FormatVersion = FormatVersion(4);
 
 /// Divides the `writes` of a statement by table.
 fn by_table(writes: &[RowWrite]) -> impl Iterator<Item = &[RowWrite]> {
@@ -44,10 +40,7 @@ pub async fn is_possible(
 ) -> SqlResult<bool> {
     let Owners { instance, transaction, interrupt } = owners;
     let tables: Vec<TableId> = by_table(writes).map(|of_table| of_table[0].table).collect();
-    let (format, entry_rows) = {
-        let state = instance.borrow();
-        (state.replicas.cluster_format(), state.env.config.limits.entry_rows)
-    };
+    let entry_rows = instance.borrow().env.config.limits.entry_rows;
     // A few rows would not repay a log entry of their own. The first batches of a `COPY` are small,
     // but must not keep the later ones from being loaded.
     let is_large = prepared.access.has_packed_rows || is_large(writes, entry_rows);
@@ -55,8 +48,7 @@ pub async fn is_possible(
     let is_private = |draft: &Draft, table: &TableId| {
         draft.private_since(*table).zip(retained).is_some_and(|(since, retained)| since > retained)
     };
-    let mut is_possible = format >= DIRECT_LOADS_SINCE
-        && !transaction.has_global_snapshot()
+    let mut is_possible = !transaction.has_global_snapshot()
         && owners.with_draft(|draft, _| tables.iter().all(|table| is_private(draft, table)))?;
     if is_possible {
         // A slot that the ring gets later waits for the installed draft, and starts after its

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::constraints::constraint_locks::is_pseudo_bucket;
 use basalt_exec::{KeyProbe, RowOrder};
@@ -108,11 +107,7 @@ impl RemoteExecutor<'_> {
                 ShardRequest::ReadUnchecked { transaction, waiter: self.waiter, mode, lookups }
             }
             ReadKind::Checked => {
-                let mut columns = self.access.relations.columns_read.clone();
-                if self.instance.borrow().replicas.cluster_format() < FormatVersion(4) {
-                    // The leader then validates the whole scan.
-                    columns.child_search = None;
-                }
+                let columns = self.access.relations.columns_read.clone();
                 ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
         };

@@ -1,6 +1,5 @@
 //! The reader of a distributed statement, which suspends the statement to fetch remote rows.
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_exec::remote::motion::{Coordinator, Gathered, MotionSender, Stage};
 use basalt_exec::{
@@ -23,9 +22,6 @@ use crate::query::statement::Statement;
 use crate::query::statement::internal_context::internal_context;
 use crate::replicas::ring_view::RingView;
 use crate::txn::message::RowLocator;
-
-/// The format from which a leader takes an empty key as a request to lock its bucket.
-const BUCKET_LOCKS_SINCE: FormatVersion = FormatVersion(4);
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
 /// rows and for any that were announced.
@@ -83,9 +79,7 @@ impl DistributedReader<'_> {
         let (state, rows) =
             (self.executor.instance.borrow(), &mut *self.cache.rows_to_lock.borrow_mut());
         let (table, (bucket, _)) = row;
-        if !state.transactions.locks.selects_bucket(rows.len(), bucket, locking)
-            || state.replicas.cluster_format() < BUCKET_LOCKS_SINCE
-        {
+        if !state.transactions.locks.selects_bucket(rows.len(), bucket, locking) {
             return rows.push((row, locking));
         }
         let request =

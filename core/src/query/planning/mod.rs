@@ -5,7 +5,6 @@ pub mod catalog_view;
 pub mod long_text;
 mod routine_check;
 
-use basalt_base::format::FormatVersion;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
@@ -455,9 +454,7 @@ fn plan_with(
     let Some(parsed) = basalt_parser::parse_cached(sql)? else {
         return Err(SqlError::internal("cannot plan an empty statement"));
     };
-    if parsed.needs_format_4 {
-        ring.format().check_feature(FormatVersion(4), "this syntax of Picodata")?;
-    }
+    ring.check_runs_sql()?;
     let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
     let written_path = is_definition.then(|| context.settings.borrow().search_path());
     let began = context.transaction.as_ref().map(|transaction| transaction.began());

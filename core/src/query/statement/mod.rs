@@ -6,7 +6,6 @@ pub mod random_stream;
 pub mod receipt_source;
 pub mod side_effects;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlResult, TableId};
 use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::{Plan, Prepared};
@@ -19,7 +18,6 @@ use basalt_types::Datum;
 
 use self::receipt_source::ReceiptSource;
 use self::side_effects::SideEffects;
-use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::txn::locks::write_admission::{WriteAdmission, WriteDelay};
 use crate::wait::boxed;
@@ -121,7 +119,7 @@ impl WriteAdmission<'_> {
 /// Prepares the snapshot of the transaction of `context` for `prepared`. A `READ ONLY` or
 /// `REPEATABLE READ` transaction stays on its snapshot until a statement does more than read.
 #[inline]
-pub fn choose_snapshot(replicas: &Replicas, context: &SessionContext, prepared: &Prepared) {
+pub fn choose_snapshot(context: &SessionContext, prepared: &Prepared) {
     let Some(transaction) = &context.transaction else { return };
     let only_reads = matches!(prepared.plan, Plan::Explain(_))
         || is_read_only(prepared) && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Access(_));
@@ -131,7 +129,6 @@ pub fn choose_snapshot(replicas: &Replicas, context: &SessionContext, prepared: 
     let settings = context.settings.borrow();
     if (settings.is_repeatable_read() || settings.requires_snapshot())
         && !transaction.is_read_committed()
-        && replicas.cluster_format() >= FormatVersion(4)
     {
         transaction.keep_snapshot();
     }

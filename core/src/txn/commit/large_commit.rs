@@ -43,7 +43,6 @@ use basalt_shard::feed::{EntryBuilder, LoggedWrites, RowVersion};
 use basalt_shard::row_locks::{LockRequest, write_locks};
 use basalt_shard::schema_change::ShardDraft;
 use basalt_shard::transactions::transaction_lost;
-use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::write_buffer::{WriteBuffer, statement_at};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
@@ -127,8 +126,7 @@ struct DeferredGrowth {
 impl DeferredGrowth {
     /// Returns the initial state for the transaction `id`, or `None` if it defers no writes.
     fn of(state: &State, id: TransactionId) -> Option<DeferredGrowth> {
-        let shard =
-            state.replicas.shard.as_ref().filter(|s| s.format() >= DEFERRED_WRITES_SINCE)?;
+        let shard = state.replicas.shard.as_ref()?;
         let (store, buffer) = (&shard.store, state.transactions.writes_of(id)?.built_store()?);
         let in_memory = || buffer.tables().filter(|table| !store.is_cold(table.id));
         let spilled = || in_memory().filter_map(|table| buffer.spilled_writes(table.id));

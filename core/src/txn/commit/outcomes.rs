@@ -109,11 +109,7 @@ fn enqueue(instance: &InstanceHandle, group: GroupId, notice: OutcomeNotice, dep
 
 /// Sends the notices that are queued for `group`, and counts its acknowledgments of commits.
 async fn send_queued(instance: InstanceHandle, group: GroupId) {
-    let (notices, per_request) = {
-        let state = &mut *instance.borrow_mut();
-        let has_lists = state.replicas.cluster_format() >= OutcomeNotice::LISTS_SINCE;
-        (state.rpc.outcomes.take(group), if has_lists { OutcomeNotice::LIST_MAX } else { 1 })
-    };
+    let notices = instance.borrow_mut().rpc.outcomes.take(group);
     let deliver = async |notices: &[OutcomeNotice]| {
         let is_acknowledged = send(&instance, group, notices.to_vec()).await;
         for notice in notices {
@@ -126,7 +122,7 @@ async fn send_queued(instance: InstanceHandle, group: GroupId) {
             report_delivery(&instance, transaction, keepers.unwrap_or_default());
         }
     };
-    wait::join(notices.chunks(per_request).map(deliver)).await;
+    wait::join(notices.chunks(OutcomeNotice::LIST_MAX).map(deliver)).await;
 }
 
 /// Sends `notices` to the leader of `group`, and returns whether it has made them durable.

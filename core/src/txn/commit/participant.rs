@@ -3,11 +3,9 @@
 
 use std::time::Duration;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::transactions::{ReadValidity, rows_moved, transaction_lost, with_conflict_of};
@@ -146,12 +144,7 @@ fn vote(
 fn conditional_vote(state: &State, id: TransactionId, has_read: bool) -> ResponseKind {
     let changes = state.replicas.shard.as_ref().map_or(0, |shard| shard.prepared_changes(id));
     let clock = state.current_stamp();
-    if changes == 0 || state.replicas.cluster_format() >= FormatVersion(4) {
-        return ResponseKind::Prepared { has_read, clock, changes };
-    }
-    // Format 3 cannot report the changes, so guess that the other participants have few.
-    let clock = Timestamp(clock.0 + room_for(changes + FINAL_VOTE_CHANGES_MAX));
-    ResponseKind::Prepared { has_read, clock, changes: 0 }
+    ResponseKind::Prepared { has_read, clock, changes }
 }
 
 /// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,

@@ -24,7 +24,7 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 
 use super::table_admission::lock_timeout;
-use crate::ddl::message::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation};
+use crate::ddl::message::{DraftRequest, DraftStatus, Installation};
 use crate::errors::{check_ring_change_size, no_leader, starting};
 use crate::message::{ResponseKind, ShardRequest};
 use crate::readiness;
@@ -76,13 +76,11 @@ impl Owners<'_> {
 
     /// Returns the placement of `tables`.
     pub fn placement<'t>(&self, tables: impl IntoIterator<Item = &'t TableDef>) -> Placement {
-        // An older leader reports only its number of buckets in the whole tier.
-        let has_home_locks = self.instance.borrow().replicas.cluster_format() >= HOME_LOCKS_SINCE;
         let mut placement = Placement::default();
         for table in tables {
             if table.is_global() {
                 placement.is_global = true;
-            } else if table.is_at_home() && has_home_locks {
+            } else if table.is_at_home() {
                 placement.homes.insert(table.buckets());
             } else {
                 placement.tiers.insert(table.buckets());

@@ -47,11 +47,11 @@ pub(super) static ROWS: &[Function] = &[
     row(TO_ELEMENT, "json_element", &[ANY], JSON, to_element).non_strict().stable(),
     row(STRICT_ELEMENT, "json_element_strict", &[ANY], JSON, |a, c| {
         if a[0].is_null() { Ok(Datum::text("")) } else { to_element(a, c) }
-    }).non_strict().stable().since(4),
+    }).non_strict().stable(),
     row(STRICT_PAIR, "json_pair_strict", &[TEXT, JSON], JSON, |a, _| match a {
         [Datum::Text(_), Datum::Null] => Ok(Datum::text("")),
         _ => render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text),
-    }).non_strict().since(4),
+    }).non_strict(),
     row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
         render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text)
     }).non_strict(),

@@ -34,18 +34,18 @@ pub const QUERY_TZ: u32 = 15_411;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    row(OBJECT, "sql_json_object", &[BOOL, ANY], JSON, |a, _| object(a)).non_strict().variadic().since(4),
-    row(ARRAY, "sql_json_array", &[ANY], JSON, |a, _| array(a)).non_strict().variadic().since(4),
-    row(QUERY, "sql_json_query", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict().since(4),
-    row(15_403, "sql_json_exists", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict().since(4),
-    row(15_404, "sql_json_rows", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows).since(4),
-    row(QUERY_TZ, "sql_json_query_tz", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict().stable().since(4),
-    row(15_412, "sql_json_exists_tz", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict().stable().since(4),
-    row(15_413, "sql_json_rows_tz", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows).stable().since(4),
-    row(15_405, "sql_is_json", &[TEXT, TEXT, BOOL], BOOL, |a, _| is_json(a)).since(4),
+    row(OBJECT, "sql_json_object", &[BOOL, ANY], JSON, |a, _| object(a)).non_strict().variadic(),
+    row(ARRAY, "sql_json_array", &[ANY], JSON, |a, _| array(a)).non_strict().variadic(),
+    row(QUERY, "sql_json_query", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict(),
+    row(15_403, "sql_json_exists", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict(),
+    row(15_404, "sql_json_rows", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows),
+    row(QUERY_TZ, "sql_json_query_tz", &[JSONB, PATH, JSONB, INT4, ANY, TEXT, TEXT], TEXT, query).non_strict().stable(),
+    row(15_412, "sql_json_exists_tz", &[JSONB, PATH, JSONB, BOOL, BOOL], BOOL, exists).non_strict().stable(),
+    row(15_413, "sql_json_rows_tz", &[JSONB, JSONB, TEXTS, SqlType::Int4Array, BOOL], JSONBS, rows).stable(),
+    row(15_405, "sql_is_json", &[TEXT, TEXT, BOOL], BOOL, |a, _| is_json(a)),
     row(15_406, "sql_json_unique", &[JSON], JSON, |a, _| {
         if has_unique_keys(&json::parse(text(a, 0)?)?) { Ok(a[0].clone()) } else { Err(duplicate_key("")) }
-    }).since(4),
+    }),
 ];
 
 /// The clauses of `JSON_VALUE` and `JSON_QUERY`, as the bits of the argument `options`.

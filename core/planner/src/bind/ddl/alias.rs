@@ -20,7 +20,6 @@ use crate::bind::DEFAULT_SCHEMA;
 
 impl DdlBinder<'_, '_> {
     pub(super) fn alias_statement(&mut self, stmt: &AliasStmt) -> SqlResult<Ddl> {
-        self.check_new_syntax("a user-defined operator or cast")?;
         let symbol = stmt.name.symbol.as_ref();
         let mut def = FunctionDef {
             name: symbol.map_or_else(String::new, |symbol| symbol.name.clone()),

@@ -347,9 +347,6 @@ impl DdlBinder<'_, '_> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
         let ty = collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
         check_no_generated_dependency(state, at)?;
-        if domain.is_some() {
-            self.check_new_syntax("changing the type of a column to a domain")?;
-        }
         let old = state.draft.columns[at].clone();
         let before = draft_scope(&table_draft(&state.table))?;
         let input = match using {
@@ -469,7 +466,6 @@ impl DdlBinder<'_, '_> {
     /// Binds `REFRESH EXPRESSIONS`, which applies the current definitions of functions to the
     /// indexes.
     fn refresh_expressions(&mut self, state: &AlterTableState) -> SqlResult<TableAlteration> {
-        self.check_new_syntax("REFRESH EXPRESSIONS")?;
         if state.table.is_partitioned() || state.table.is_partition() {
             return Err(SqlError::unsupported("REFRESH EXPRESSIONS with partitions"));
         }
@@ -552,7 +548,6 @@ impl DdlBinder<'_, '_> {
                         None => reset.push(name),
                     }
                 }
-                super::index_options::check_format(&set, catalog.cluster_format())?;
                 let index = ObjectName { schema, name };
                 return Ok(Ddl::new(tag, DdlRequest::SetIndexParameters { index, set, reset }));
             }

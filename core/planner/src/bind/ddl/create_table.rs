@@ -311,7 +311,6 @@ impl DdlBinder<'_, '_> {
         let tree_method = index_options::tree_method(create)?;
         let method_name = inverted.map_or(tree_method.name(), |method| method.name());
         let parameters = index_options::parameters(&create.parameters, method_name)?;
-        index_options::check_format(&parameters, self.context.catalog.cluster_format())?;
         let (schema, table) = self.index_table(create)?;
         let name = create.name.clone();
         let draft = table_draft(&table);

@@ -67,7 +67,6 @@ impl DdlBinder<'_, '_> {
         let is_overlap = |operator: &str| matches!(operator, "&&" | "-|-");
         let is_available = |class: &OperatorClass| {
             class.exists_for(method)
-                && class.since() <= exprs.cluster_format
                 && class
                     .extension(method)
                     .is_none_or(|extension| exprs.installed.contains(extension))

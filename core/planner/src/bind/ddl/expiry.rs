@@ -35,7 +35,6 @@ impl DdlBinder<'_, '_> {
             let message = format!("parameter \"{name}\" specified more than once");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
-        self.context.catalog.cluster_format().check_feature(Expiry::FORMAT, "row expiry")?;
         if is_temporary(&table.schema) {
             return Err(SqlError::unsupported("row expiry in a temporary table"));
         }

@@ -2,7 +2,6 @@
 //! [inverted index](basalt_types::inverted).
 
 use basalt_ast::{OrderByExpr, QualifiedName};
-use basalt_base::codec::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::{CreateIndex, StorageParameter};
 use basalt_types::SqlType;
@@ -70,12 +69,7 @@ impl DdlBinder<'_, '_> {
         class: Option<(OperatorClass, InvertedMethod)>,
         parameter: Option<&StorageParameter>,
     ) -> SqlResult<Option<RelationOption>> {
-        let format = self.exprs.cluster_format;
-        if let Some((class, _)) = class {
-            format.check_feature(class.since(), "this operator class")?;
-        }
         let Some((name, value)) = parameter.cloned() else { return Ok(None) };
-        format.check_feature(FormatVersion(4), "a parameter of an operator class")?;
         let known = class.and_then(|(class, method)| class.parameter(method)).ok_or_else(|| {
             SqlError::new(SqlState::InvalidParameterValue, "operator class has no options")
         })?;

@@ -1,13 +1,9 @@
 //! Binding of the [options](basalt_types::index_options) of `CREATE INDEX`.
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::{CreateIndex, StorageParameter};
 use basalt_types::SqlType;
-use basalt_types::global_index::GlobalIndex;
-use basalt_types::index_options::{
-    GLOBAL, RelationOption, TreeClass, TreeMethod, check_parameters,
-};
+use basalt_types::index_options::{RelationOption, TreeClass, TreeMethod, check_parameters};
 
 use super::gin_index::{lacks, missing_default_class};
 
@@ -88,12 +84,4 @@ pub(super) fn parameters(
     let parameter = |(name, value)| RelationOption { name, value };
     let parameters: Vec<RelationOption> = with.iter().cloned().map(parameter).collect();
     check_parameters(&parameters, method).map(|()| parameters)
-}
-
-/// Fails with `0A000` if a cluster in `format` cannot have an index with `parameters`.
-pub(super) fn check_format(parameters: &[RelationOption], format: FormatVersion) -> SqlResult<()> {
-    if parameters.iter().any(|parameter| parameter.name == GLOBAL) {
-        format.check_feature(GlobalIndex::FORMAT, "a global index")?;
-    }
-    Ok(())
 }

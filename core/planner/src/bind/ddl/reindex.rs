@@ -23,9 +23,6 @@ const TAG: &str = "REINDEX";
 impl DdlBinder<'_, '_> {
     /// Returns the schema change of `stmt` if it is a `REINDEX` that has values to compute, and
     /// otherwise `None`. The caller must require the ownership of a table that it names.
-    ///
-    /// # Errors
-    /// `0A000` if there are such values and the cluster uses format 3.
     pub fn reindex(&mut self, stmt: &SessionStmt) -> SqlResult<Option<Ddl>> {
         let SessionStmt::Maintenance(Maintenance::Reindex { scope, is_concurrent }, targets) = stmt
         else {
@@ -37,7 +34,6 @@ impl DdlBinder<'_, '_> {
             (_, name) => self.reindex_database(name)?.filter(|_| *scope != ReindexScope::System),
         };
         let Some(mut change) = change else { return Ok(None) };
-        self.check_new_syntax("REINDEX of an index with an expression or predicate")?;
         change.standalone_rebuilds = scope.standalone_command();
         if *is_concurrent {
             let notice = "index expressions cannot be rebuilt concurrently, so writes have waited";

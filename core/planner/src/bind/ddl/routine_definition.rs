@@ -278,7 +278,6 @@ impl DdlBinder<'_, '_> {
     pub(super) fn rebuilds_for(&self, oid: u32) -> SqlResult<Vec<(UserId, String)>> {
         let mut statements = Vec::new();
         for table in self.context.catalog.tables_indexed_by(oid) {
-            self.check_new_syntax("changing a function that an index uses")?;
             let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
             statements
                 .push((table.owner, format!("ALTER TABLE {schema}.{name} REFRESH EXPRESSIONS")));

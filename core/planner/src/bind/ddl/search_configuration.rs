@@ -25,7 +25,6 @@ impl DdlBinder<'_, '_> {
         name: &QualifiedName,
         action: &ConfigurationAction,
     ) -> SqlResult<Ddl> {
-        self.check_new_syntax("a user-defined text search configuration")?;
         match action {
             ConfigurationAction::Copy(source) => {
                 let mapping = match self.user_configuration(source) {

@@ -106,9 +106,7 @@ impl DdlBinder<'_, '_> {
         reset: &[String],
     ) -> SqlResult<Vec<TableAlteration>> {
         let expiry = self.expiry(set, draft)?;
-        // Without an expiry to remove, the request remains readable during an upgrade.
-        let removes_expiry = reset.iter().any(|name| name == Expiry::PARAMETER)
-            && self.context.catalog.cluster_format() >= Expiry::FORMAT;
+        let removes_expiry = reset.iter().any(|name| name == Expiry::PARAMETER);
         let mut alterations = Vec::new();
         if expiry.is_some() || removes_expiry {
             alterations.push(TableAlteration::SetExpiry(expiry));
@@ -149,7 +147,6 @@ impl DdlBinder<'_, '_> {
         let Some((_, value)) = parameters.iter().rfind(|(name, _)| name == ROW_VERSIONS) else {
             return Ok(None);
         };
-        self.check_new_syntax("the parameter row_versions")?;
         if text_format::parse(SqlType::Bool, -1, value)? != Datum::Bool(true) {
             return Ok(None);
         }

@@ -112,7 +112,6 @@ impl DdlBinder<'_, '_> {
     }
 
     fn create_range(&mut self, name: &QualifiedName, subtype: &TypeName) -> SqlResult<Ddl> {
-        self.check_new_syntax("a range type")?;
         let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
         let ResolvedType { ty, domain, .. } = self.resolve_type(subtype)?;
         if domain.is_some() {
@@ -144,11 +143,8 @@ impl DdlBinder<'_, '_> {
     ) -> SqlResult<Ddl> {
         let schema = self.creation_schema(name)?;
         let ResolvedType { mut ty, typmod, domain } = self.resolve_type(data_type)?;
-        if let Some(base) = &domain {
-            self.check_new_syntax("a domain over a domain")?;
-            if base.is_array {
-                return Err(SqlError::unsupported("a domain over an array of a domain"));
-            }
+        if domain.as_ref().is_some_and(|base| base.is_array) {
+            return Err(SqlError::unsupported("a domain over an array of a domain"));
         }
         if ty.has_rows() && ty.definition_oid().is_none() {
             let message = format!("\"{}\" is not a valid base type for a domain", ty.sql_name());

@@ -4,7 +4,6 @@
 //! with the search path or with later DDL.
 
 use basalt_ast::{QualifiedName, Query, Statement};
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
 use basalt_parser::{CreateViewStmt, OnCommit, ViewChange, parse_query};
@@ -115,8 +114,7 @@ impl DdlBinder<'_, '_> {
         let origin = |column: &ResultColumn| {
             column.origin.map_or((0, 0), |(relation, number)| (relation.0, number.max(0) as u32))
         };
-        let keeps_origins = self.exprs.cluster_format >= FormatVersion(4);
-        let origins = if keeps_origins { columns.iter().map(origin).collect() } else { Vec::new() };
+        let origins = columns.iter().map(origin).collect();
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (base_columns, options) = Default::default();

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_expr::foreign_key_types::has_unique_match;
@@ -119,9 +118,7 @@ impl Binder<'_> {
         }
         found.keys.sort_unstable_by_key(|key| key.oid);
         found.moves_children &= found.keys.iter().any(FkConstraint::rechecks_moved_children);
-        // An instance of an earlier release forwards the statement despite pending checks.
-        found.omits_rechecks =
-            found.moves_children && self.context.catalog.cluster_format() >= FormatVersion(4);
+        found.omits_rechecks = found.moves_children;
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 

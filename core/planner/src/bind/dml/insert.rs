@@ -11,7 +11,7 @@ use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Arbiters, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
 use super::returning::{ReturnedRow, absent, shifted};
@@ -409,6 +409,12 @@ impl Binder<'_> {
             conditions.extend(normalize(written.clone()).conjuncts());
             conditions.extend(written.conjuncts());
         }
+        // An outdated index answers no query, but it is still enforced, so it can be an arbiter.
+        let expression_format = basalt_base::format::FormatVersion::CURRENT;
+        let table = &match basalt_expr::changed_results::outdated_columns(table).next() {
+            Some(_) => TableRef::new(TableDef { expression_format, ..TableDef::clone(table) }),
+            None => table.clone(),
+        };
         let conditions = access_path::substitute_index_exprs(table, conditions);
         let found = find_arbiters(table, &key_columns, &conditions);
         if found.is_empty() { Err(no_arbiter()) } else { Ok(found) }

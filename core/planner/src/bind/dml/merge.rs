@@ -96,7 +96,6 @@ impl Binder<'_> {
         let (rows, target_scope) = self.target_rows(&target, merge.table.alias.as_ref())?;
         let mut presence = None;
         if merge.clauses.iter().any(|clause| clause.kind == MergeMatch::OnlyTarget) {
-            self.check_new_syntax("WHEN NOT MATCHED BY SOURCE")?;
             presence = Some(Expr::column(source.width(), SqlType::Bool));
             let columns = (0..source.width()).map(|at| scope_expr(&source_scope, at));
             let exprs = columns.chain([Expr::bool(true)]).collect();
@@ -168,7 +167,6 @@ impl Binder<'_> {
         scope: Scope,
         target_offset: usize,
     ) -> SqlResult<BoundReturning> {
-        self.check_new_syntax("RETURNING in MERGE")?;
         if self.resolution.is_some() {
             return Err(SqlError::unsupported("RETURNING in MERGE in an SQL-standard body"));
         }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use basalt_ast::{self as ast, Assignment, AssignmentTarget, ColumnTarget, Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::{Expr, HIDDEN_KEY};
+use basalt_expr::Expr;
 use basalt_parser::parse_expression;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
@@ -33,8 +33,6 @@ use super::{Binder, ExprBinder};
 
 /// The default expression of the hidden key column of a table that has no primary key.
 const HIDDEN_KEY_DEFAULT: &str = "pg_catalog.basalt_hidden_key()";
-/// Its replacement while the cluster may have instances that lack that function.
-const FORMAT3_KEY_DEFAULT: &str = "gen_random_uuid()";
 
 impl Binder<'_> {
     /// Resolves the name of a table that the statement modifies, and records the write.
@@ -237,10 +235,7 @@ impl Binder<'_> {
         let domain_default = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
         let parsed = match column.default.as_ref().or(domain_default) {
             Some(default) => self.current_expr(default)?,
-            None if column.hidden && !column.nullable => {
-                let is_ordered = HIDDEN_KEY.check_format(self.exprs.cluster_format).is_ok();
-                parse_expression(if is_ordered { HIDDEN_KEY_DEFAULT } else { FORMAT3_KEY_DEFAULT })?
-            }
+            None if column.hidden && !column.nullable => parse_expression(HIDDEN_KEY_DEFAULT)?,
             None => return Ok(Expr::null(column.ty)),
         };
         // Positions in the default do not refer to the statement's text.

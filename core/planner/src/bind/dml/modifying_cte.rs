@@ -53,10 +53,7 @@ impl Binder<'_> {
             BoundStatement::Insert(insert) => &insert.returning,
             BoundStatement::Update(update) => &update.returning,
             BoundStatement::Delete(delete) => &delete.returning,
-            BoundStatement::Merge(merge) => {
-                self.check_new_syntax("MERGE in WITH")?;
-                &merge.returning
-            }
+            BoundStatement::Merge(merge) => &merge.returning,
             _ => {
                 return Err(SqlError::internal(
                     "data-modifying WITH query is not INSERT, UPDATE, DELETE or MERGE",

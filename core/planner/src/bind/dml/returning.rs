@@ -113,7 +113,6 @@ impl Binder<'_> {
         {
             return Ok(false);
         }
-        self.check_new_syntax("OLD or NEW in RETURNING")?;
         if self.resolution.is_some() {
             return Err(SqlError::unsupported("OLD or NEW in RETURNING in an SQL-standard body"));
         }

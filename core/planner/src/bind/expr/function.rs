@@ -513,9 +513,6 @@ impl Binder<'_> {
         } else {
             resolve_aggregate(&name.name, &types)?
         };
-        if call.is_keyword || function::LATER_OIDS.contains(&aggregate.oid) {
-            self.check_new_syntax(&format!("function {}", name.name))?;
-        }
         if aggregate.min_max_ordering().is_some() {
             check_sort_collation(aggregate.result)?;
             check_stored_order(aggregate.result)?;

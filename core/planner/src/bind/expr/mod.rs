@@ -3,7 +3,6 @@
 mod aliases;
 pub(super) mod arguments;
 pub(super) mod collation;
-mod format3;
 pub(super) mod function;
 pub(super) mod hypothetical_set;
 pub(super) mod object_literals;

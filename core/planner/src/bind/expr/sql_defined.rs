@@ -5,7 +5,6 @@ use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_parser::parse_expression;
 
-use super::format3;
 use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
@@ -16,11 +15,7 @@ impl Binder<'_> {
         arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
-        let text = match arguments.exprs.is_empty() {
-            true => format3::substitute(&name.name, self.exprs.cluster_format),
-            false => definition(&name.name, arguments),
-        };
-        let Some(text) = text else { return Ok(None) };
+        let Some(text) = definition(&name.name, arguments) else { return Ok(None) };
         if !self.sql_functions(name).is_empty() {
             return Ok(None);
         }

@@ -81,7 +81,6 @@ impl Binder<'_> {
                 JsonExpr::Array { elements: elements.iter().map(value).collect(), options }
             }
             ("json_scalar", [value]) => {
-                self.check_new_syntax("JSON_SCALAR")?;
                 let value = self.json_operand(value, at)?;
                 let body = self.exprs.json_scalar(value.clone())?;
                 return self
@@ -98,7 +97,6 @@ impl Binder<'_> {
         json: &JsonExpr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        self.check_new_syntax(&json.name().to_ascii_uppercase())?;
         let mut written = Vec::new();
         for operand in json.operands() {
             written.push(self.expr(operand, at)?);
@@ -175,7 +173,6 @@ impl Binder<'_> {
         has_unique_keys: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        self.check_new_syntax("IS JSON")?;
         let value = self.json_operand(expr, at)?;
         if !is_json_text(value.ty()) {
             let message = format!("cannot use type {} in IS JSON predicate", value.ty().sql_name());
@@ -203,7 +200,6 @@ impl Binder<'_> {
         table: &JsonTable,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        self.check_new_syntax("JSON_TABLE")?;
         let scope = Scope::default();
         let (mut at, mut operands) = (ExprBinder::new(&scope, "JSON_TABLE"), Vec::new());
         for operand in table.input.operands() {

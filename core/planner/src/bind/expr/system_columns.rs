@@ -9,7 +9,7 @@
 
 use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::{CaseArm, CompareOp, Expr, HIDDEN_KEY, ROW_IDENTIFIER};
+use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
 use basalt_types::schema::ColumnDef;
 use basalt_types::stored_tree::Dependency;
@@ -171,7 +171,7 @@ impl Binder<'_> {
         self.require_system_column(scope, first);
         let mut key = entry.key.clone();
         // The hidden key goes before any distribution columns, so that it determines the order.
-        if !table.has_primary_key() && HIDDEN_KEY.check_format(self.exprs.cluster_format).is_ok() {
+        if !table.has_primary_key() {
             key.rotate_right(1);
         }
         let args = key.into_iter().map(|index| column(self, index)).collect();

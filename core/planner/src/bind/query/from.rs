@@ -371,9 +371,7 @@ impl Binder<'_> {
             let message = "sample percentage must be between 0 and 100";
             return Err(SqlError::new(SqlState::InvalidTablesampleArgument, message));
         }
-        let condition = if sample.method == ast::SampleMethod::System
-            && self.context.catalog.cluster_format().0 >= 4
-        {
+        let condition = if sample.method == ast::SampleMethod::System {
             self.exprs.call(basalt_plan::selectivity::SAMPLE_BLOCKS, vec![percent])?
         } else {
             let random = self.exprs.call("random", Vec::new())?;

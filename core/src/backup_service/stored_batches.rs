@@ -1,4 +1,4 @@
-//! The large transactions of a live copy that is being upgraded from release 0.2.
+//! The large transactions of a live copy whose data release 0.2 has written.
 //!
 //! That release stored the batches of such a transaction in the progress table, closed the cluster,
 //! and applied them one by one. It may have been stopped at any step. The tables can then be in the
@@ -6,11 +6,9 @@
 
 use basalt_backup::protocol::{self, Boundary};
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, wire_struct};
-use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use bytes::Bytes;
 
 use super::applier::Applier;
-use crate::state::InstanceHandle;
 
 /// Batches that are stored as consecutive rows of [`Chunk`]s.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,19 +52,6 @@ impl StoredBatches {
         }
         Ok(())
     }
-}
-
-/// Extends the hint of an `error` of a live copy if that lacks memory and cannot defer its writes
-/// yet.
-pub fn with_upgrade_hint(instance: &InstanceHandle, error: SqlError) -> SqlError {
-    let may_defer = instance.borrow().replicas.cluster_format() >= DEFERRED_WRITES_SINCE;
-    if error.state != SqlState::OutOfMemory || may_defer {
-        return error;
-    }
-    let advice = "A large transaction needs less memory after \"basalt upgrade finalize\".";
-    let hint =
-        error.fields.hint.as_ref().map_or(advice.to_owned(), |own| format!("{own} {advice}"));
-    error.with_hint(hint)
 }
 
 wire_struct!(StoredBatches { attempt, next_row, end_row, boundary });
