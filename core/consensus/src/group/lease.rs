@@ -11,13 +11,15 @@
 //! ```
 //!
 //! The factor 0.8 allows for one tick of granularity and for far more clock drift than the assumed
-//! 0.05%. Only clock *rates* matter, not clock offsets. See section 6.4.1 of Ongaro's dissertation,
-//! "Consensus: Bridging Theory and Practice".
+//! 0.05%. Only clock *rates* matter, not clock offsets, but the clock must keep running while the
+//! machine is suspended. See section 6.4.1 of Ongaro's dissertation, "Consensus: Bridging Theory
+//! and Practice".
 //!
 //! Safety depends on three rules:
 //!
-//! - A member votes only after an election timeout without contact from a leader (`check_quorum`
-//!   and `pre_vote`).
+//! - A member votes only after an election timeout without contact from a leader. `Group` enforces
+//!   this itself, because raft-rs does so only while it knows the leader, and forgets the leader
+//!   on any message of a higher term, such as the refusal of a pre-vote.
 //! - A restarted member refuses to vote for one election timeout, because the time of its last
 //!   response is not durable.
 //! - A leader revokes its lease for the rest of the term before it transfers leadership, because a

@@ -89,6 +89,9 @@ pub struct Group {
     /// Vote requests are ignored before this time, because a lease granted before the restart may
     /// still be valid.
     no_votes_before: Mono,
+    /// The end of the promise that this member made by answering a leader. Until then, it ignores
+    /// vote requests other than those of a leadership transfer.
+    promised_until: Mono,
     /// Responses waiting for durability, ordered by `Ready` number and by WAL ticket.
     held: VecDeque<HeldMessages>,
     /// The number of the last `Ready` with a new term or a snapshot, and the term at that time.
@@ -188,6 +191,7 @@ impl Group {
             ticked_until: now,
             next_read_index: now,
             no_votes_before,
+            promised_until: now,
             held: VecDeque::new(),
             last_barrier: (0, None),
             now,
@@ -337,13 +341,31 @@ impl Group {
             self.last_contact.insert(message.from(), now);
         }
         self.tick_before_message(now);
-        let silent = self.node.silent_ticks();
+        if self.would_break_promise(now, &message) {
+            return;
+        }
+        let (silent, sender) = (self.node.silent_ticks(), message.from());
+        let is_from_leader = message.is_from_leader() && message.term() >= self.term();
         self.node.step(message);
+        if is_from_leader && self.node.leader() == Some(sender) {
+            // The election timer of raft-rs can expire one tick early. A longer promise would make
+            // this member miss the first election after a failure.
+            self.promised_until = now + (self.times.election_timeout() - self.times.tick);
+        }
         if self.node.silent_ticks() < silent {
             // Restart the tick phase, because responding to the leader promises not to vote for a
             // full election timeout from now.
             self.ticked_until = now;
         }
+    }
+
+    /// Returns whether granting `message` could elect a candidate while a leader that this member
+    /// has answered still holds its [`lease`].
+    fn would_break_promise(&self, now: Mono, message: &Message) -> bool {
+        message.is_vote_request()
+            && now < self.promised_until
+            && message.term() >= self.term()
+            && !message.is_transfer_vote_request()
     }
 
     /// Delivers the ticks that elapsed before a message arrived, stopping short of firing a timer.

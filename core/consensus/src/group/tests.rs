@@ -573,3 +573,76 @@ fn follower_learns_a_commit_only_for_a_matching_entry() {
     follower.learn_commit(index, term);
     assert_eq!(follower.take_ready().unwrap().committed.last().unwrap().index, index);
 }
+
+impl TestCluster {
+    fn member(&mut self, id: InstanceId) -> &mut Group {
+        self.members.get_mut(&id).unwrap()
+    }
+
+    /// Returns the messages that `from` has for `to`, and discards those for other members.
+    fn take_messages(&mut self, from: InstanceId, to: InstanceId) -> Vec<Message> {
+        let (group, mut messages) = (self.member(from), Vec::new());
+        while let Some(ready) = group.take_ready() {
+            messages.extend(ready.messages);
+            group.hold(ready.number, 1, ready.persisted_messages);
+            messages.extend(group.durable(1));
+        }
+        messages.retain(|message| message.to() == to);
+        messages
+    }
+
+    fn receive(&mut self, messages: Vec<Message>) {
+        let now = self.now;
+        for message in messages {
+            self.member(message.to()).step(now, message);
+        }
+    }
+
+    /// Delivers the messages of `from` for `to`, and then the responses.
+    fn round_trip(&mut self, from: InstanceId, to: InstanceId) {
+        for (from, to) in [(from, to), (to, from)] {
+            let messages = self.take_messages(from, to);
+            self.receive(messages);
+        }
+    }
+}
+
+#[test]
+fn member_that_forgets_its_leader_does_not_vote_during_the_lease() {
+    let (mut cluster, leader) = TestCluster::with_leader(7);
+    let others: Vec<_> = cluster.members.keys().copied().filter(|id| *id != leader).collect();
+    let (candidate, voter) = (others[0], others[1]);
+    let (term, timeout) = (cluster.member(leader).term(), GroupTiming::default().election_timeout());
+
+    // The leader is cut off, and both other members ask for pre-votes. The candidate gets one and
+    // raises its term. Its later messages wait for a slow sync, including its refusal of the other.
+    cluster.now = cluster.now + timeout;
+    cluster.member(voter).campaign();
+    let pre_vote = cluster.take_messages(voter, candidate);
+    cluster.member(candidate).campaign();
+    cluster.round_trip(candidate, voter);
+    cluster.receive(pre_vote);
+    let delayed = cluster.take_messages(candidate, voter);
+    assert!(cluster.member(candidate).term() > term);
+
+    // The leader reaches the voter again, and renews its lease.
+    let now = cluster.now;
+    cluster.member(leader).advance(now);
+    cluster.round_trip(leader, voter);
+    cluster.take_messages(leader, voter);
+    assert!(cluster.member(leader).may_serve(now));
+
+    // The refusal has the higher term, so raft-rs forgets the leader.
+    cluster.receive(delayed);
+    assert_eq!(cluster.member(voter).leader(), None);
+    let is_elected = |cluster: &mut TestCluster| {
+        cluster.member(candidate).campaign();
+        cluster.round_trip(candidate, voter);
+        cluster.round_trip(candidate, voter);
+        cluster.member(candidate).is_leader()
+    };
+    cluster.now = Mono(cluster.member(leader).lease_until().0 - 1);
+    assert!(!is_elected(&mut cluster), "a second leader was elected during the lease");
+    cluster.now = now + timeout;
+    assert!(is_elected(&mut cluster));
+}

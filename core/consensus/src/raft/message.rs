@@ -71,6 +71,20 @@ impl Message {
         )
     }
 
+    /// Returns whether this is the vote request of a member to which its leader has transferred
+    /// leadership.
+    pub fn is_transfer_vote_request(&self) -> bool {
+        self.is_vote_request() && self.0.context == raft::CAMPAIGN_TRANSFER
+    }
+
+    /// Returns whether this is an append, a heartbeat or a snapshot, which only a leader sends.
+    pub fn is_from_leader(&self) -> bool {
+        matches!(
+            self.0.get_msg_type(),
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+        )
+    }
+
     /// Returns whether this is an append or the response to one.
     pub fn is_replication(&self) -> bool {
         matches!(self.0.get_msg_type(), MessageType::MsgAppend | MessageType::MsgAppendResponse)
