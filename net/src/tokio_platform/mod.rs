@@ -11,7 +11,7 @@ use std::future::Future;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use basalt_core::plugin::abi::network::{ClientTls, LdapLogin};
 use basalt_core::runtime::{Mono, Now, Wall};
@@ -79,6 +79,13 @@ pub fn fresh_seed() -> [u8; 32] {
     seed
 }
 
+/// Reads `CLOCK_BOOTTIME`. The clock of `Instant` stands still while the machine is suspended, so a
+/// leader would resume with a lease that has expired for all other members.
+fn time_since_boot() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    time.try_into().expect("the time since boot is not negative")
+}
+
 impl Platform for TokioPlatform {
     type Listener = SocketListener;
     type Reader = ReadHalf;
@@ -86,8 +93,9 @@ impl Platform for TokioPlatform {
     type Disk = DiskThreads;
 
     fn now(&self) -> Now {
-        static START: OnceLock<Instant> = OnceLock::new();
-        let mono = START.get_or_init(Instant::now).elapsed();
+        static START: OnceLock<Duration> = OnceLock::new();
+        let start = *START.get_or_init(time_since_boot);
+        let mono = time_since_boot().saturating_sub(start);
         // A clock set before 1970 reads as 1970.
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Now { mono: Mono(mono.as_nanos() as u64), wall: Wall(wall.as_micros() as u64) }
