@@ -298,6 +298,7 @@ impl Instance {
         crate::migrations::advance(&self.state);
         crate::analyze::refresh::advance(&self.state);
         crate::expiry::advance(&self.state);
+        crate::catalog_lease::advance(&mut self.state.borrow_mut());
         readiness::advance(&self.state);
         crate::notify::advance(&self.state);
         plugin::supervisor::advance(&plugins::manager(&self.state));
@@ -405,6 +406,7 @@ impl Instance {
                 }
             }
             Body::ClockCorrection(correction) => state.env.clock.correct(correction),
+            Body::CatalogLease(message) => crate::catalog_lease::on_message(state, from, message),
             Body::Status { request } => {
                 state.env.spawner.spawn(crate::inspect::handle_status_request(
                     shared.clone(),

@@ -19,7 +19,7 @@
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
 //! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
 //! | persistence | `replication`, `cold` | Raft snapshots, log compaction and tables on disk |
-//! | services | `notify`, `memory`, `readiness`, `rpc`, [`security`], `disk_space`, `outbound`, `fiber`, `wait` | notifications, admission control, catalog freshness, requests, logins and waiting |
+//! | services | `notify`, `memory`, `readiness`, `rpc`, [`security`], `catalog_lease`, `disk_space`, `outbound`, `fiber`, `wait` | notifications, admission control, catalog freshness, requests, logins and waiting |
 //! | state | `state`, `transport`, `read_only`, `replicas`, `env` | the data of every subsystem, links to peers, the Raft replicas, and time, randomness and effects |
 //! | foundations | `metrics`, [`message`], `cluster_clock`, `housekeeping`, `identity`, `atomic_file`, `term_scoped`, `scheduler`, `deadline`, `timers`, `phase`, [`config`], `errors` | the messages between instances, and types that depend on no state |
 //!
@@ -45,6 +45,7 @@ mod analyze;
 mod atomic_file;
 mod backup_service;
 mod call;
+mod catalog_lease;
 mod clients;
 mod cluster_clock;
 mod cold;

@@ -121,9 +121,8 @@ def test_statement_waiting_for_quorum(cluster, execute, interruption):
     with without_quorum(cluster) as connection:
         with interruption(connection):
             execute(connection)
-        # Statements that need no other node are still answered.
+        # Statements that need neither another node nor the catalog are still answered.
         assert connection.execute("SHOW statement_timeout").fetchone() == ("0",)
-        assert connection.execute("SELECT count(*) FROM _pico_instance").fetchone() == (3,)
 
 
 @pytest.fixture(params=["leader", "follower"])

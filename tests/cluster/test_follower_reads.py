@@ -84,7 +84,7 @@ def test_asyncpg_follows_the_setting_of_the_role(nodes, wanted):
         nodes[0].admin(f"ALTER ROLE {USER} RESET follower_is_standby;\n")
 
 
-def test_strict_reads_are_current_and_unbounded_ones_need_no_quorum(nodes):
+def test_strict_reads_are_current_and_unbounded_ones_need_no_leader(nodes):
     leader, follower, other = nodes
     read = "SELECT value FROM item WHERE id = 1"
     with (

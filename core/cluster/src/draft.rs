@@ -8,6 +8,8 @@
 //! result. The ring leader does the same before it commits the draft. Every rule of DDL, such as
 //! unique names and dependencies, thus also holds between concurrent transactions.
 
+pub mod revocation;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;

@@ -61,6 +61,8 @@ canaries! {
     RecoverShortestLog => "raft",
     /// A lease lasts for two election timeouts.
     LeaseTooLong => "leases",
+    /// A revocation succeeds without outwaiting the catalog leases of unreachable instances.
+    IgnoreCatalogLeases => "leases",
     /// A migration omits the writes that follow its initial copy of a bucket.
     SkipCatchUp => "ownership",
     /// Every replica set of a new tier starts with all of its buckets.

@@ -32,6 +32,7 @@
 //! | `statement_metadata`, `session_state` | the routing metadata and the session state for shard-aware drivers |
 //! | `statement_timing` | the reporting of statements for statistics and the slow statement log |
 //! | `transaction_block` | transaction blocks and savepoints |
+//! | `catalog_lease` | the statements that wait for a confirmation of the instance's catalog |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
 //! | [`runner`], `client_frontend` | the statement rules and utility statements of all callers, and their use by clients |
 //! | [`retry`] | the failures after which a statement or transaction runs again |
@@ -60,6 +61,7 @@
 mod activity;
 pub mod audit;
 pub mod batch;
+mod catalog_lease;
 mod client_frontend;
 mod client_stream;
 mod context;

@@ -62,6 +62,7 @@ pub(super) async fn run<E: Engine>(
     };
     let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
     let mut session = Session::new(client, engine, login, database, &key);
+    session.context.routines.is_admin_socket.set(kind == ConnKind::Admin);
     // The admin socket must stay usable for repairing roles and privileges.
     let admitted = match kind {
         ConnKind::Admin => Ok(()),

@@ -112,6 +112,21 @@ pub trait Authenticator {
     fn confirm_catalog(&self) -> impl Future<Output = Option<Notice>> {
         async { None }
     }
+
+    /// Returns whether the catalog is known to have every acknowledged change that takes away a
+    /// role, a privilege or a definition.
+    fn has_catalog_lease(&self) -> bool {
+        true
+    }
+
+    /// Waits until [`Authenticator::has_catalog_lease`] holds.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 57P03 if that takes too long, or with the error of `interrupt`.
+    fn wait_for_catalog_lease(&self, interrupt: &Interrupt) -> impl Future<Output = SqlResult<()>> {
+        let _ = interrupt;
+        async { Ok(()) }
+    }
 }
 
 /// The database that a client asks for.

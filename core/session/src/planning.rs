@@ -149,6 +149,9 @@ impl<E: Engine> Session<E> {
     /// parameters, and under `pico_stmt_invalidation` with 42999 if it changes its routing key.
     pub(super) async fn current_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(prepared) = self.context.routines.statement(name)? else { return Ok(None) };
+        if !self.engine.has_catalog_lease() {
+            Box::pin(self.wait_for_catalog_lease(&prepared.text)).await?;
+        }
         // The caller has yet to read the parameter values, so their types can still be replaced.
         let new = match runner::altered_parameter_types(&*self.engine, &self.context, &prepared) {
             Some(types) => Box::pin(self.plan_again(&prepared, &types)).await?,

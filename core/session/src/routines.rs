@@ -28,6 +28,9 @@ use crate::transaction::RoutineState;
 pub struct SessionRoutines {
     /// The client's connection. It is absent on other instances, and in background work.
     pub(crate) connection: std::rc::Weak<SessionShared>,
+    /// Whether the client uses the admin socket, which needs no catalog lease, so that an operator
+    /// can examine an instance that is cut off.
+    pub is_admin_socket: Cell<bool>,
     /// The notices of a statement that has failed, which are sent before its error.
     pub notices: RefCell<Vec<Notice>>,
     pub statements: RefCell<Statements>,

@@ -78,6 +78,9 @@ impl<E: Engine> Session<E> {
         self.engine.admit_text(text)?;
         self.settings.borrow().check_backslashes(text)?;
         self.check_not_aborted(text)?;
+        if !self.engine.has_catalog_lease() {
+            Box::pin(self.wait_for_catalog_lease(text)).await?;
+        }
         let (prepared, constants) = match self.plan_parameterized(text) {
             Some(planned) => planned,
             None => {

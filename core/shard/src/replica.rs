@@ -25,6 +25,7 @@
 //! several entries ([`write_intents`](ShardReplica::write_intents)).
 
 mod apply;
+mod catalog_fence;
 mod deferred_writes;
 mod feed;
 mod format;
@@ -99,6 +100,9 @@ pub struct ShardReplica {
     pub applied_at: Timestamp,
     /// The schema version of the catalog that the stored tables were last synchronized with.
     pub schema: CatalogVersion,
+    /// The catalog version that a leader must have before it serves statements. It is not rolled
+    /// back with its entry, because the ring has committed that version in any case.
+    pub catalog_fence: CatalogVersion,
     /// The index of the last entry reflected in the store, committed or not. At least `applied`.
     speculated: LogIndex,
     /// The term in which this replica acts as the leader, or `None` on a follower.
@@ -274,6 +278,7 @@ pub struct ShardSnapshotState {
     pub drafts: BTreeMap<TransactionId, ShardDraft>,
     pub feed: FeedLog,
     pub format: FormatVersion,
+    pub catalog_fence: CatalogVersion,
 }
 
 basalt_base::wire_struct!(ShardSnapshotState {
@@ -283,7 +288,9 @@ basalt_base::wire_struct!(ShardSnapshotState {
     drafts,
     feed,
     #[since(3)]
-    format
+    format,
+    #[since(5)]
+    catalog_fence
 });
 
 /// The outcome of a prepared transaction.
@@ -333,6 +340,7 @@ impl ShardReplica {
             applied_term,
             applied_at: position.applied_at,
             schema: position.schema,
+            catalog_fence: position.catalog_fence,
             speculated: applied,
             leader_term: None,
             committed_as_leader: applied,
@@ -987,6 +995,7 @@ impl ShardReplica {
         (self.applied_term, self.intents_term) = (term, term);
         self.applied_at = position.applied_at;
         self.schema = position.schema;
+        self.catalog_fence = position.catalog_fence;
         self.speculated = index;
         self.committed_as_leader = index;
         self.commit_waiters.snapshot_installed(index);

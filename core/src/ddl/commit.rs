@@ -16,6 +16,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::CommitRequest;
+use basalt_cluster::draft::revocation::RevocationScope;
 use basalt_cluster::draft_registry::DraftEntry;
 use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
@@ -25,6 +26,7 @@ use basalt_session::{Interrupt, Transaction};
 
 use super::deferred_keys;
 use super::message::DraftRequest;
+use super::revocation::{self, Revocation};
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
 use crate::message::{RequestKind, ResponseKind};
@@ -49,11 +51,12 @@ pub fn propagation_deadline(instance: &InstanceHandle) -> Mono {
     instance.borrow().env.now.mono + PROPAGATION_TIMEOUT
 }
 
-/// Commits a transaction that has a draft. Unless the statement has a `WAIT APPLIED` option `wait`,
-/// it also waits briefly for the other instances.
+/// Commits a transaction that has a draft, and [confirms](revocation) what it takes away. Any other
+/// change waits briefly for the other instances, unless it has a `WAIT APPLIED` option `wait`.
 ///
 /// # Errors
-/// `08007` if the outcome is unknown. After any other error, the transaction is aborted.
+/// `08007` if the outcome is unknown, or the change is committed but unconfirmed. After any other
+/// error, the transaction is aborted.
 pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -61,7 +64,11 @@ pub async fn commit(
     wait: Option<WaitApplied>,
 ) -> SqlResult<()> {
     let decided = match prepare(Owners { instance, transaction, interrupt }).await {
-        Ok(request) => decide(instance, request).await,
+        Ok(request) => {
+            let participants = request.participants.clone();
+            let scope = transaction.draft.borrow().as_ref().map(|draft| draft.revocation_scope());
+            decide(instance, request).await.map(|index| (index, participants, scope))
+        }
         Err(error) => Err(error),
     };
     instance.borrow_mut().monitor.record_commit_reply(transaction.id(), decided.as_ref().err());
@@ -69,17 +76,30 @@ pub async fn commit(
         record.resolve(AuditOutcome::of(decided.as_ref().err()));
     }
     match decided {
-        Ok(index) => {
+        Ok((index, participants, scope)) => {
             announce_commit(instance, transaction, index).await;
             txn::commit::forget(instance, transaction);
             let deadline = propagation_deadline(instance);
-            let mut waits: Vec<Task<'_, ()>> =
-                vec![Box::pin(propagate(instance, interrupt, deadline))];
-            if wait.is_none() {
-                waits.push(Box::pin(broadcast::wait_for_propagation(instance, deadline)));
-            }
-            wait::join(waits).await;
-            Ok(())
+            let confirmed = async {
+                let groups = match scope.unwrap_or(RevocationScope::Cluster) {
+                    RevocationScope::Cluster => None,
+                    RevocationScope::Participants => Some(&participants[..]),
+                    RevocationScope::Nothing => {
+                        if wait.is_none() {
+                            broadcast::wait_for_propagation(instance, deadline).await;
+                        }
+                        return Ok(());
+                    }
+                };
+                revocation::confirm(instance, Revocation { index, groups }, deadline, interrupt)
+                    .await
+            };
+            let propagated = async {
+                propagate(instance, interrupt, deadline).await;
+                Ok(())
+            };
+            let waits: [Task<'_, SqlResult<()>>; 2] = [Box::pin(propagated), Box::pin(confirmed)];
+            wait::join(waits).await.into_iter().collect()
         }
         Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
             // The ring leader aborts the draft if it is still open, and participants follow the

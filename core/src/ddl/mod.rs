@@ -15,12 +15,13 @@
 //! ```
 //! Until the ring has that entry, no committed row or definition has changed, so a rollback or a
 //! crash only has to discard the draft. A change that concerns no existing rows, such as
-//! `CREATE TABLE` or `GRANT`, needs no replica set at all.
+//! `CREATE TABLE` or `GRANT`, needs no replica set at all. One that takes something away must also
+//! be [confirmed](revocation) by the replica sets that could act on it.
 //!
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`statement`], [`backfill`], [`commit`] |
-//! | | [`databases`], [`deferred_keys`], [`validation`] |
+//! | | [`databases`], [`deferred_keys`], [`validation`], [`revocation`] |
 //! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
@@ -36,6 +37,7 @@ pub mod deferred_keys;
 mod index_fill;
 pub(crate) mod message;
 pub mod participant;
+pub mod revocation;
 pub mod roles_and_parameters;
 pub mod schema_sync;
 pub mod state;

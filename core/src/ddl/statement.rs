@@ -36,6 +36,7 @@ use basalt_types::sequence::SequenceValue;
 
 use super::backfill::RowAccess;
 use super::message::SequenceOperation;
+use super::revocation::{self, Revocation};
 use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
 use crate::errors::{no_leader, starting};
@@ -144,6 +145,14 @@ pub(super) async fn apply(
         let resolved = instance.borrow_mut().resolve_change(call, transaction);
         let resolution = match resolved {
             Ok(resolution) if resolution.effect.is_some() => resolution,
+            // The statement may be repeating a change that has remained unconfirmed.
+            Ok(resolution) if is_current && resolution.revokes_access() => {
+                let index = instance.borrow().replicas.seen_ring_index();
+                let (earlier, deadline) =
+                    (Revocation { index, groups: None }, commit::propagation_deadline(instance));
+                Box::pin(revocation::confirm(instance, earlier, deadline, call.interrupt)).await?;
+                return Ok(resolution.notices);
+            }
             other if is_current => return other.map(|resolution| resolution.notices),
             _ => {
                 let synced = readiness::sync_with_ring(instance, deadline);

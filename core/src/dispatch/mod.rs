@@ -100,6 +100,9 @@ pub async fn dispatch(
         RequestKind::WaitRingApplied { index } => {
             boxed(|| wait_ring_applied(instance, index)).await
         }
+        RequestKind::FenceCatalog(request) => {
+            boxed(|| crate::catalog_lease::handle_fence(instance, request)).await
+        }
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
         }

@@ -22,8 +22,8 @@ const CONFIRMATION_TIMEOUTS: u32 = 2;
 /// Waits until this instance has applied every ring entry that was committed before the call.
 /// Returns a warning for the new session if that takes too long.
 ///
-/// A schema change waits only briefly for the other instances, so one that is slow or cut off can
-/// miss an acknowledged change, and nothing else reveals that to a query of the system catalogs.
+/// The [lease](crate::catalog_lease) covers only the changes that take something away. Any other
+/// one waits only briefly for the other instances, so one that is slow or cut off can miss it.
 /// The session is admitted regardless, because tables stay available while the ring has no quorum,
 /// and an operator needs a session to diagnose the instance.
 pub async fn confirm_catalog(instance: &InstanceHandle) -> Option<Notice> {

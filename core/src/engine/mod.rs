@@ -171,6 +171,16 @@ impl Authenticator for InstanceEngine {
     fn confirm_catalog(&self) -> impl Future<Output = Option<Notice>> {
         login::confirm_catalog(&self.instance)
     }
+
+    #[inline(always)]
+    fn has_catalog_lease(&self) -> bool {
+        let state = self.instance.borrow();
+        state.catalog_lease.is_valid(state.env.now.mono)
+    }
+
+    fn wait_for_catalog_lease(&self, interrupt: &Interrupt) -> impl Future<Output = SqlResult<()>> {
+        crate::catalog_lease::wait_for_statement(&self.instance, interrupt)
+    }
 }
 
 impl StatementEngine for InstanceEngine {

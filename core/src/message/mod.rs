@@ -28,6 +28,7 @@ pub use self::execute::{
 };
 pub use self::executed::{BlockProgress, End, Executed, Reason, StatementOutput, Vote};
 pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
+pub use crate::catalog_lease::message::{FenceRequest, LeaseMessage, LeaseRequest};
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{
@@ -46,6 +47,7 @@ use basalt_runtime::{Recorded, Traced};
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::catalog_lease::message::SINCE as LEASES_SINCE;
 use crate::cluster_clock;
 pub use crate::cluster_clock::{ClockCorrection, ClockReading};
 
@@ -99,6 +101,8 @@ pub enum Body {
     Report(Box<Report>),
     /// The ring leader's reply to a report whose sender lacks the cluster's time. Needs format 4.
     ClockCorrection(ClockCorrection),
+    /// A step of the renewal of a catalog lease. Needs format 5.
+    CatalogLease(LeaseMessage),
     Status {
         request: u64,
     },
@@ -386,6 +390,11 @@ impl Msg {
                 w.u8(94);
                 correction.write(w);
             }
+            Body::CatalogLease(message) => {
+                w.require(LEASES_SINCE);
+                w.u8(99);
+                message.write(w);
+            }
             Body::Status { request } => {
                 w.u8(9);
                 w.varint(*request);
@@ -507,6 +516,7 @@ impl Msg {
             }),
             8 => Body::Report(Box::new(Report::read(&mut r)?)),
             94 if r.format() >= cluster_clock::SINCE => Body::ClockCorrection(Wire::read(&mut r)?),
+            99 if r.format() >= LEASES_SINCE => Body::CatalogLease(Wire::read(&mut r)?),
             9 => Body::Status { request: r.varint()? },
             10 => Body::StatusReply { request: r.varint()?, text: r.string()? },
             11 => Body::Hello(Hello::read(&mut r)?),

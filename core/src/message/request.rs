@@ -25,6 +25,7 @@ use super::executed::{End, Executed};
 use super::format4::{self, BATCH, ROUTINE, RefusedRequest, STATEMENT};
 use super::stream::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
+use crate::catalog_lease::message::{FenceRequest, SINCE as LEASES_SINCE};
 use crate::cold::message::ColdRequest;
 use crate::feed::message::{CopiedRows, FeedPage};
 use crate::follower::message::{FollowerRequest, ReadIndex, SnapshotPosition};
@@ -94,6 +95,8 @@ pub enum RequestKind {
     WaitRingApplied {
         index: LogIndex,
     },
+    /// Ends a group's grants of leases for an old catalog.
+    FenceCatalog(FenceRequest),
     /// Returns the ring leader's description of the cluster.
     Describe(DescribeFormat),
     /// Commits a transaction whose state is held by the leader of `group`. `catalog` is the version
@@ -248,6 +251,7 @@ impl RequestKind {
             RequestKind::Ring { .. }
             | RequestKind::CommitDraft(_)
             | RequestKind::RingIndex
+            | RequestKind::FenceCatalog(_)
             | RequestKind::IsOpen { .. } => true,
             RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
                 !matches!(request, DraftRequest::Fill { .. } | DraftRequest::Sequence { .. })
@@ -313,6 +317,11 @@ impl RequestKind {
             RequestKind::WaitRingApplied { index } => {
                 w.u8(7);
                 w.varint(index.0);
+            }
+            RequestKind::FenceCatalog(request) => {
+                w.require(LEASES_SINCE);
+                w.u8(192);
+                request.write(w);
             }
             RequestKind::Describe(format) => {
                 w.u8(8);
@@ -470,6 +479,7 @@ impl RequestKind {
             },
             6 => RequestKind::RingIndex,
             7 => RequestKind::WaitRingApplied { index: LogIndex(r.varint()?) },
+            192 if r.format() >= LEASES_SINCE => RequestKind::FenceCatalog(Wire::read(r)?),
             8 => RequestKind::Describe(Wire::read(r)?),
             9 => RequestKind::Commit {
                 group: GroupId(r.varint()?),

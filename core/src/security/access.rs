@@ -56,13 +56,17 @@ fn parse_or_refuse_all(text: &str) -> Rules {
 /// Decides how the client of `attempt`, on the connection `conn`, must authenticate.
 ///
 /// # Errors
-/// Those of [`SecurityState::admit`], or `08006` if the connection has been closed.
+/// Those of [`SecurityState::admit`], `57P03` if the instance cannot confirm its roles, or `08006`
+/// if the connection has been closed.
 pub async fn choose_method(
     instance: &InstanceHandle,
     conn: ConnId,
     attempt: &LoginAttempt<'_>,
     database: &DatabaseRequest,
 ) -> SqlResult<Admission<PasswordSource>> {
+    if attempt.channel != LoginChannel::AdminSocket {
+        crate::catalog_lease::wait_for_login(instance).await?;
+    }
     if instance.borrow().security.rules.is_none() {
         return Ok(Admission::without_rules(attempt.channel));
     }

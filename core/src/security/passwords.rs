@@ -47,7 +47,7 @@ pub type Requirement = fn(&Catalog, &User) -> SqlResult<()>;
 ///
 /// # Errors
 /// Those of [`check`], `28000` if the host-based rules refuse the client or its role lacks `LOGIN`,
-/// `57P03` without a catalog, or the error of `requirement`.
+/// `57P03` without a confirmed catalog, or the error of `requirement`.
 pub async fn log_in(
     instance: &InstanceHandle,
     attempt: &LoginAttempt<'_>,
@@ -55,6 +55,7 @@ pub async fn log_in(
     password: &str,
     requirement: Requirement,
 ) -> SqlResult<()> {
+    crate::catalog_lease::wait_for_login(instance).await?;
     let source = access::choose_password_source(&mut instance.borrow_mut(), attempt, transport)?;
     check(instance, attempt, source, password).await?;
     let State { security, env, replicas, .. } = &mut *instance.borrow_mut();

@@ -40,6 +40,7 @@ use bytes::Bytes;
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
 use crate::backup_service::state::LiveCopyState;
+use crate::catalog_lease::state::CatalogLease;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::ddl::state::{DecisionState, SchemaSyncState};
@@ -143,6 +144,7 @@ pub struct Caller {
 pub struct State {
     pub env: Env,
     pub replicas: Replicas,
+    pub catalog_lease: CatalogLease,
     pub memory: MemoryState,
     pub handler: Handler,
     pub user_code: &'static dyn RoutineRunner,
@@ -199,6 +201,7 @@ impl State {
             plugins: Rc::new(PluginState::new(config.tier.clone())),
             env,
             replicas: Replicas::default(),
+            catalog_lease: CatalogLease::default(),
             notifications: NotificationDelivery::default(),
             handler,
             user_code,

@@ -18,6 +18,7 @@ mod batch_commit;
 mod batches;
 mod bulk_copy;
 mod catalog_changes;
+mod catalog_lease;
 mod catch_up;
 mod change_order;
 mod clocks;

@@ -124,7 +124,11 @@ fn leader_that_is_cut_off_from_the_ring_leader_transfers_leadership() {
     assert_eq!(world.leaders(GroupId::RING), [0]);
     assert_ne!(world.leaders(GroupId(2)), [5]);
     let insert = "insert into t select generate_series(1, 100)";
-    world.expect(0, ConnId(1), &[(insert, "INSERT 0 100"), ("alter table t add v int", "ALTER")]);
+    world.expect(0, ConnId(1), &[(insert, "INSERT 0 100")]);
+    // The change outwaits the catalog lease of the instance that it cannot reach.
+    world.query(0, ConnId(1), "alter table t add v int");
+    world.run(Duration::from_secs(2));
+    world.assert_received(0, ConnId(1), "ALTER TABLE");
 }
 
 #[test]

@@ -60,6 +60,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "fiber",
             "outbound",
             "disk_space",
+            "catalog_lease",
             "security",
             "rpc",
             "readiness",

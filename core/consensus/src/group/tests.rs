@@ -612,7 +612,8 @@ fn member_that_forgets_its_leader_does_not_vote_during_the_lease() {
     let (mut cluster, leader) = TestCluster::with_leader(7);
     let others: Vec<_> = cluster.members.keys().copied().filter(|id| *id != leader).collect();
     let (candidate, voter) = (others[0], others[1]);
-    let (term, timeout) = (cluster.member(leader).term(), GroupTiming::default().election_timeout());
+    let (term, timeout) =
+        (cluster.member(leader).term(), GroupTiming::default().election_timeout());
 
     // The leader is cut off, and both other members ask for pre-votes. The candidate gets one and
     // raises its term. Its later messages wait for a slow sync, including its refusal of the other.

@@ -368,6 +368,10 @@ impl ShardReplica {
                 self.formats.switch(index, format);
                 1
             }
+            ShardEntry::CatalogFence(version) => {
+                self.catalog_fence = self.catalog_fence.max(version);
+                1
+            }
             ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_) => 1,
         }
     }

@@ -7,7 +7,7 @@
 //!                    210 fill · 211 feed · 212 format, which has no fields
 //!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps ·
 //!                    63 compressed intents · 213 compressed fill
-//!                    since format 5: 22 forwarded end
+//!                    since format 5: 22 forwarded end · 218 catalog fence
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -23,6 +23,7 @@
 //! fill      timestamp u64, transaction, writes
 //! compressed fill    timestamp u64, transaction, compressed writes
 //! compressed intents compressed writes, history
+//! catalog fence      catalog version varint
 //! feed      a [`FeedChange`], tag first
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
@@ -63,6 +64,7 @@ const FILL: u8 = 210;
 const FEED: u8 = 211;
 const FORMAT: u8 = 212;
 const COMPRESSED_FILL: u8 = 213;
+const CATALOG_FENCE: u8 = 218;
 
 /// The first format with [`ShardEntry::DeferredWrites`].
 pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
@@ -74,6 +76,8 @@ pub const STEPS_SINCE: FormatVersion = FormatVersion(4);
 pub const PREPARE_RECEIPTS_SINCE: FormatVersion = FormatVersion(4);
 /// The first format in which a [`ShardEntry::End`] can have a receipt.
 pub const END_RECEIPTS_SINCE: FormatVersion = FormatVersion(5);
+/// The first format with [`ShardEntry::CatalogFence`].
+pub const CATALOG_FENCE_SINCE: FormatVersion = FormatVersion(5);
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
 /// The size in bytes up to which a [`Compressor`] keeps its buffer.
@@ -170,6 +174,8 @@ pub enum ShardEntry {
     Feed(FeedChange),
     /// Switches the replica set to a newer format, which is that of the entry itself.
     Format(FormatVersion),
+    /// Raises [`ShardReplica::catalog_fence`](crate::ShardReplica::catalog_fence).
+    CatalogFence(CatalogVersion),
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
@@ -510,6 +516,11 @@ impl ShardEntry {
                 w.require(*version);
                 w.u8(FORMAT);
             }),
+            ShardEntry::CatalogFence(version) => format::frame(|w| {
+                w.require(CATALOG_FENCE_SINCE);
+                w.u8(CATALOG_FENCE);
+                version.write(w);
+            }),
             ShardEntry::Feed(change) => {
                 let mut w = write_header(FEED, 24);
                 change.write(&mut w);
@@ -608,6 +619,9 @@ impl ShardEntry {
                 let (timestamp, transaction) = Wire::read(&mut r)?;
                 let writes = read_compressed(&mut r)?;
                 ShardEntry::Fill { timestamp, transaction, writes, is_compressed: true }
+            }
+            CATALOG_FENCE if r.format() >= CATALOG_FENCE_SINCE => {
+                ShardEntry::CatalogFence(Wire::read(&mut r)?)
             }
             FEED => ShardEntry::Feed(Wire::read(&mut r)?),
             FORMAT if r.format() > FormatVersion::BASE => ShardEntry::Format(r.format()),

@@ -237,6 +237,12 @@ impl State {
             // The rows may be newer than the definitions.
             return Err(SqlError::statement_outdated());
         }
+        // A routine or a plugin can outlive the lease with which its session has started it.
+        if !self.catalog_lease.is_valid(self.env.now.mono)
+            && !statement.context.routines.is_admin_socket.get()
+        {
+            return Err(SqlError::statement_outdated());
+        }
         self.check_plan(statement)?;
         if snapshot == QuerySnapshot::Statement {
             return Ok(None);

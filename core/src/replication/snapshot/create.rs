@@ -309,6 +309,7 @@ impl State {
             drafts: shard.drafts().clone(),
             feed: shard.feed.clone(),
             format: shard.applied_format(),
+            catalog_fence: shard.catalog_fence,
         };
         self.cold.on_snapshot_begun();
         let state = encode_position(&position, &shard.store, index);

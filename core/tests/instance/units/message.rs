@@ -422,6 +422,14 @@ fn every_body_round_trips() {
             SqlError::new(SqlState::UniqueViolation, "duplicate").with_table("public", "t"),
         ),
     }));
+    let request =
+        basalt_core::message::LeaseRequest { holder: InstanceId(2), boot: 3, sent_at_ns: 4 };
+    round_trip(Body::CatalogLease(basalt_core::message::LeaseMessage::Request {
+        group: GroupId(1),
+        request,
+    }));
+    let version = basalt_base::CatalogVersion(7);
+    round_trip(Body::CatalogLease(basalt_core::message::LeaseMessage::Grant { request, version }));
     round_trip(Body::ClockCorrection(ClockCorrection { local_epoch: -5, cluster_epoch: 6 }));
     round_trip(Body::Report(Box::new(Report {
         health: Default::default(),
@@ -481,6 +489,11 @@ fn every_body_round_trips() {
         RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
         RequestKind::Checkpoint,
         RequestKind::CheckRoom,
+        RequestKind::FenceCatalog(basalt_core::message::FenceRequest {
+            group: GroupId(2),
+            version: basalt_base::CatalogVersion(7),
+            holders: vec![InstanceId(3)],
+        }),
         RequestKind::BackupTask(basalt_backup::protocol::Order("order".into())),
         table_statistics(),
     ] {
