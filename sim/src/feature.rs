@@ -92,6 +92,7 @@ features! {
         Outbox "outbox" 5 [] "rows with transaction IDs, compared with pg_current_snapshot()";
         Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
         Loads "loads" 5 [] "a table that is truncated and loaded again while it is read";
+        Revocations "revocations" 7 [] "roles, privileges and definitions that are taken away";
         HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";
         Ballast "ballast" 7 [Mistakes] "large rows that fill the memory, and are then deleted";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
@@ -231,7 +232,7 @@ impl Feature {
             (
                 TierOutage,
                 Shared | Programs | Plugin | Feed | Outbox | Expiry | Loads | HotSpots
-                | GlobalTables,
+                | Revocations | GlobalTables,
             ) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
@@ -263,6 +264,8 @@ impl Feature {
             (Backup | LiveCopy, Tiers | Plugin) => true,
             // A restored cluster deletes expired rows by itself, and the old format has no expiry.
             (Backup | Upgrade, Expiry) => true,
+            // The old format has no catalog leases, and a recovery can lose a revocation.
+            (Upgrade | QuorumLoss, Revocations) => true,
             // The old format lacks the parameters, and a copy would inherit them.
             (Upgrade | Backup | LiveCopy, HotSpots) => true,
             // These expect their buckets to stay where they are.

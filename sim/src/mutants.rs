@@ -146,6 +146,7 @@ fn recipe_for(name: &str) -> Recipe {
         "KeepIndexEntry" => &[Items],
         "RecoverShortestLog" => &[Inserts, QuorumLoss],
         "LeaseTooLong" | "AckBeforeCommit" | "AckAfterStepDown" => &[Inserts, Failovers],
+        "IgnoreCatalogLeases" => &[Revocations, Replicated, Outage],
         "SkipCatchUp" | "FreezeBeforeCopy" => &[Inserts, Moves, SmallEntries],
         "EverySetFoundsTier" => &[Registers, Tiers],
         "SkipSyncDir" | "SnapshotDropsRow" | "LeakGcPin" => &[Inserts, Replicated, SmallFiles],
@@ -180,6 +181,7 @@ fn can_expose(plan: &Plan, name: &str) -> bool {
         "TrustOwnClock" => begins_with(FaultKind::ClockDaysAhead),
         "CommitInOneTurn" => plan.has_op(|op| op.rows_added() > 20_000),
         "FreezeBeforeCopy" => plan.limits[&Limit::EntryRows] == 1,
+        "IgnoreCatalogLeases" => begins_with(FaultKind::NetHalves),
         "IgnoreMaxStaleness" => {
             plan.faults[0].kind == FaultKind::NetHalves
                 && plan.faults[0].at_ms > 200

@@ -35,6 +35,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         Outbox,
         Expiry,
         Loads,
+        Revocations,
         HotSpots,
         Keyless,
         GlobalIndex,

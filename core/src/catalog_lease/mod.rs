@@ -71,7 +71,7 @@ pub fn advance(state: &mut State) {
     {
         return;
     }
-    if state.replicas.cluster_format() < SINCE {
+    if state.replicas.cluster_format() < SINCE || basalt_runtime::canary!(IgnoreCatalogLeases) {
         // The leaders may run the previous release, which grants no leases.
         state.catalog_lease.until = Mono::NEVER;
     } else {

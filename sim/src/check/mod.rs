@@ -66,7 +66,7 @@ checks! {
     Raft "raft" "one leader per term; committed entries match and are never lost";
     Identity "identity" "no process acts as an instance whose current log it does not have";
     Clocks "clocks" "one wrong clock does not affect the stamps of commits";
-    Leases "leases" "the leader leases of a group never overlap";
+    Leases "leases" "leader leases never overlap; no instance acts on a revoked catalog";
     Ownership "ownership" "no bucket is owned by two replica sets at once";
     Replicas "replicas" "replicas match at equal applied index, also after recovery";
     Sql "sql" "every result is well formed and matches a simple model";

@@ -58,6 +58,10 @@ pub fn generate(
         let at_ms = rng.below(swarm.chaos_ms);
         let first = faults.len();
         add_occurrence(kind, at_ms, topology, budget, rng, &mut faults);
+        if kind == FaultKind::ProcessPause {
+            let cuts = suspend_machines(&faults[first..], topology, rng);
+            faults.extend(cuts);
+        }
         if kind == FaultKind::ProcessStop {
             maybe_rolling_restart(&mut faults, first, topology, rng);
             let late = delay_incoming(&faults[first..], topology, rng);
@@ -91,6 +95,21 @@ fn maybe_rolling_restart(
         ..stop.clone()
     });
     faults.extend(stops);
+}
+
+/// Turns about half of the `pauses` into suspensions of whole machines, which also lose their
+/// packets. Such an instance finds no message of a new leader when it resumes, so only its clock
+/// tells it that its leases have expired.
+fn suspend_machines(pauses: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
+    let mut cuts = Vec::new();
+    for pause in pauses {
+        let nodes = 0..topology.nodes.len() as u16;
+        let peers: Vec<u16> = nodes.filter(|node| !pause.nodes.contains(node)).collect();
+        if rng.below(2) == 0 && !peers.is_empty() {
+            cuts.push(Fault { kind: FaultKind::NetHalves, peers, ..pause.clone() });
+        }
+    }
+    cuts
 }
 
 /// Generates delays on the incoming links of about half of the stopping instances. The new leader

@@ -82,6 +82,8 @@ pub enum Problem {
     Wrong(String),
     /// An invariant of the workload is broken.
     Violation(String),
+    /// An instance has acted on something whose revocation was acknowledged.
+    Revoked(String),
     /// A subscriber received something other than the committed transactions.
     Feed(String),
     /// A transaction ID or a snapshot contradicts the rows or the order of requests.

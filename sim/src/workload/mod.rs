@@ -10,6 +10,7 @@
 //! - [`outbox`]: clients that compare rows with the snapshots of transaction IDs.
 //! - [`expiry`]: clients that renew rows while they expire.
 //! - [`loads`]: clients that read a table while it is loaded again.
+//! - [`revocations`]: clients that try to use what another one has taken away.
 //! - [`hot_spots`]: clients whose load makes buckets move.
 //! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
@@ -35,6 +36,7 @@ pub mod pg;
 pub mod program;
 pub mod protocol;
 mod read_committed;
+pub mod revocations;
 mod session;
 pub mod shared;
 mod snapshots;

@@ -9,7 +9,7 @@ use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
     Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, loads,
-    locks, outbox, program, shared,
+    locks, outbox, program, revocations, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -42,6 +42,7 @@ impl World<'_> {
             .chain(expiry::installer(plan, rng()))
             .chain(hot_spots::installer(plan, rng()))
             .chain(loads::installer(plan, rng()))
+            .chain(revocations::installer(plan, rng()))
             .chain(operator::ballast::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
@@ -57,6 +58,7 @@ impl World<'_> {
         all.extend(outbox::clients(plan, &root.fork("outbox")));
         all.extend(hot_spots::clients(plan, &root.fork("hot-spots")));
         all.extend(loads::clients(plan, &root.fork("loads")));
+        all.extend(revocations::clients(plan, &root.fork("revocations")));
         all.extend(expiry::clients(plan, &root.fork("expiry")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             let rng = root.fork(&format!("script/{}", spec.plugin));
@@ -148,6 +150,7 @@ impl World<'_> {
             Err(Problem::Wrong(message)) => (Check::Sql, message),
             Err(Problem::Violation(message)) => (Check::Invariants, message),
             Err(Problem::Feed(message)) => (Check::Feed, message),
+            Err(Problem::Revoked(message)) => (Check::Leases, message),
             Err(Problem::Visibility(message)) => (Check::Visibility, message),
         };
         // The run continues if the check is waived, and the client must then not leak its session.
