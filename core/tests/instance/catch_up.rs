@@ -131,3 +131,41 @@ fn follower_frees_its_rows_before_it_loads_a_snapshot() {
     world.start(FOLLOWER);
     catch_up(&mut world);
 }
+
+#[test]
+fn large_uncommitted_definitions_are_sent_in_several_chunks() {
+    let mut world = three_instances();
+    world::change_limits(&mut world, |limits| limits.snapshot_chunk = 4 << 10);
+    let leader = world.leaders(GroupId::FIRST)[0];
+    let (follower, drafter, writer) = ((leader + 1) % 3, ConnId(11), ConnId(12));
+    world.connect(leader, drafter);
+    world.connect(leader, writer);
+    world.expect(leader, writer, &[("create table kept (id int primary key)", "CREATE TABLE")]);
+    world.kill(follower);
+    world.run(Duration::from_secs(10));
+    // Like the transport, lose any message above a limit that the whole state exceeds.
+    world.nodes[leader].drops_outgoing =
+        |body| matches!(body, Body::SnapshotChunk(chunk) if chunk.data.len() > 16 << 10);
+    let default = "x".repeat(64 << 10);
+    let draft = format!(
+        "begin; create table drafted (id int primary key, v text default '{default}'); \
+         insert into drafted values (1, '')"
+    );
+    world.expect(leader, drafter, &[(&draft, "INSERT 0 1")]);
+    for id in 1..=3 {
+        let insert = format!("insert into kept values ({id})");
+        world.expect(leader, writer, &[(&insert, "INSERT 0 1"), ("checkpoint", "CHECKPOINT")]);
+    }
+    world.start(follower);
+    world.run(Duration::from_secs(5));
+    assert_eq!(newest_snapshot(&world, follower), newest_snapshot(&world, leader));
+    world.expect(leader, drafter, &[("commit", "COMMIT")]);
+
+    world.kill(follower);
+    world.start(follower);
+    world.run(Duration::from_secs(5));
+    world.transfer_leadership(GroupId::FIRST, follower);
+    let read = "select from kept, drafted";
+    world.expect(leader, writer, &[(read, "SELECT 3")]);
+    world.check_stores();
+}

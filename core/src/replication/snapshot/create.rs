@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, LogIndex, Timestamp};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft;
@@ -28,6 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const FAILURES_BEFORE_TRANSFER: u32 = 5;
 /// The minimum size of the chunks into which the ring's state is divided.
 const STATE_CHUNK_BYTES_MIN: usize = 4 << 10;
+/// The first format in which the state of a replica set can continue after the first chunk.
+const SPLIT_STATE_SINCE: FormatVersion = FormatVersion(5);
 
 /// Creates a snapshot of `group` and compacts its log. A failure is logged and retried later.
 pub async fn create_snapshot(instance: InstanceHandle, group: GroupId) {
@@ -57,7 +60,9 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
         space.sync_directory().await?;
     }
     // Each chunk is sent as one message, which the catalog may exceed.
-    let meta_bytes = if group == GroupId::RING { state_chunk_bytes(instance) } else { usize::MAX };
+    let may_split =
+        group == GroupId::RING || instance.borrow().replicas.cluster_format() >= SPLIT_STATE_SINCE;
+    let meta_bytes = if may_split { state_chunk_bytes(instance) } else { usize::MAX };
     let end = meta_bytes.min(meta.state.len());
     let rest = meta.state.split_off(end);
     let written = match SnapshotWriter::create(disk.clone(), &meta).await {
@@ -104,6 +109,9 @@ async fn write_chunks(
 ) -> Result<bool, SnapshotError> {
     for (part, number) in rest.chunks(state_chunk_bytes(instance)).zip(1_u64..) {
         writer.append(encode_state_part(part, number)).await?;
+        if let Some(scan) = scan {
+            scan.skip_chunk();
+        }
     }
     let limits = slice_limits(instance);
     while let Some(running) = scan {

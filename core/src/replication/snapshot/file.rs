@@ -19,7 +19,7 @@ use crate::wait::next_turn;
 /// The size of one read from a snapshot file that is being loaded, in bytes. It is large because
 /// the replica set writes nothing to this disk meanwhile.
 const READ_BYTES: usize = 4 << 20;
-/// The size of one read if only the first chunk is needed.
+/// The size of one read if only the state is needed.
 const META_READ_BYTES: usize = 64 << 10;
 /// The share of the memory for rows, in percent, above which a load inserts index entries at once.
 /// Sorting all of them first is faster, but takes up to twice their memory.
@@ -70,8 +70,8 @@ async fn read_shard(
     reader: &mut SnapshotReader,
     bytes_max: u64,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
-    let first = first_chunk(reader).await?;
-    let (load, store, position) = begin_load(&first, &instance.borrow())?;
+    let (first, parts) = read_state(reader).await?;
+    let (load, store, position) = begin_load(&first, &parts, &instance.borrow())?;
     let files: Files = store.cold_files().cloned().collect();
     if !files.is_empty() {
         let space = instance.borrow().cold.space.clone();
@@ -96,7 +96,7 @@ pub async fn load_fetched(
 ) -> Result<Store, SnapshotError> {
     let (disk, meta) = (instance.borrow().env.disk.clone(), unloaded.load.meta());
     let mut reader = SnapshotReader::open(disk, meta.group, meta.index, READ_BYTES).await?;
-    let loaded = match first_chunk(&mut reader).await {
+    let loaded = match read_state(&mut reader).await {
         Ok(_) => read_rows(instance, &mut reader, unloaded, u64::MAX, keep_alive).await,
         Err(error) => Err(error),
     };
@@ -104,7 +104,7 @@ pub async fn load_fetched(
     loaded.and_then(|store| closed.map(|()| store))
 }
 
-/// Loads the chunks that follow the first and builds the indexes, one time slice per turn. Fails as
+/// Loads the chunks that follow the state and builds the indexes, one time slice per turn. Fails as
 /// soon as they exceed `bytes_max` or the memory limit.
 async fn read_rows(
     instance: &InstanceHandle,
@@ -150,10 +150,16 @@ pub async fn read_cold_files(
 ) -> Result<Files, SnapshotError> {
     let disk = instance.borrow().env.disk.clone();
     let mut reader = SnapshotReader::open(disk, group, index, META_READ_BYTES).await?;
-    let first = first_chunk(&mut reader).await;
+    let chunks = read_state(&mut reader).await;
     reader.close().await?;
-    let (_, store, _) = begin_load(&first?, &instance.borrow())?;
+    let (first, parts) = chunks?;
+    let (_, store, _) = begin_load(&first, &parts, &instance.borrow())?;
     Ok(store.cold_files().cloned().collect())
+}
+
+/// Reads the first chunk, and the chunks that continue its state.
+async fn read_state(reader: &mut SnapshotReader) -> Result<(Bytes, Vec<Bytes>), SnapshotError> {
+    Ok((first_chunk(reader).await?, reader.state_parts().await?))
 }
 
 async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> {
@@ -163,14 +169,16 @@ async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError
     }
 }
 
-/// Decodes a shard snapshot's `first` chunk. Returns the load that accepts the other chunks, a
-/// store with the snapshot's tables and cold files but no rows in memory, and the rest of the
-/// shard's state.
+/// Decodes a shard snapshot's `first` chunk and the `parts` that continue its state. Returns the
+/// load that accepts the other chunks, a store with the snapshot's tables and cold files but no
+/// rows in memory, and the rest of the shard's state.
 pub fn begin_load(
     first: &Bytes,
+    parts: &[Bytes],
     state: &State,
 ) -> Result<(SnapshotLoad, Store, ShardSnapshotState), SnapshotError> {
-    let load = SnapshotLoad::start(first)?;
+    let mut load = SnapshotLoad::start(first)?;
+    load.extend_state(parts)?;
     let (position, store) = decode_position(load.meta().state.clone(), state)?;
     Ok((load, store, position))
 }

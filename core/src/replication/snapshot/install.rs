@@ -17,7 +17,7 @@ use basalt_cluster::RingState;
 use basalt_consensus::raft::{self, Message, Ready};
 use basalt_runtime::{Completion, DiskError, DiskErrorKind, Lane, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
-use basalt_storage::snapshot::chunk::decode_state_part;
+use basalt_storage::snapshot::chunk::{decode_state_part, is_state_part};
 use basalt_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotWriter};
 use bytes::Bytes;
 
@@ -157,13 +157,16 @@ async fn fetch_rest(
         }
         return Ok(StagedSnapshot::Ring(Box::new(RingState::decode_snapshot(encoded.into())?)));
     }
-    let (load, store, position) = begin_load(first, &instance.borrow())?;
-    let mut chunk = 1;
+    let (mut chunk, mut parts) = (1, Vec::new());
     while let Some(bytes) = pull(instance, group, index, chunk, from).await? {
         copy_rate::pace(instance, bytes.len()).await;
+        if is_state_part(&bytes) {
+            parts.push(bytes.clone());
+        }
         writer.append(bytes).await?;
         chunk += 1;
     }
+    let (load, store, position) = begin_load(first, &parts, &instance.borrow())?;
     let leader = {
         let state = &*instance.borrow();
         state.rpc.instance_at(&state.replicas, from)

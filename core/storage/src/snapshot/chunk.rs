@@ -16,7 +16,8 @@
 //! - Rows: for each row, the table, bucket, key, timestamp, log index and row. In a cold table, an
 //!   empty row is a deletion.
 //! - Intents: for each intent, the log index and the encoded write.
-//! - State: further bytes of the meta chunk's state. Only the ring's snapshots have such chunks.
+//! - State: further bytes of the meta chunk's state. These chunks directly follow the meta chunk.
+//!   The snapshots of replica sets have them since format 5.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
@@ -95,6 +96,11 @@ pub fn encode_state_part(part: &[u8], number: u64) -> Bytes {
     let mut w = begin();
     w.raw(part);
     seal(w, ChunkKind::State, number)
+}
+
+/// Returns whether the header at the start of `chunk` is that of a part of the state.
+pub fn is_state_part(chunk: &[u8]) -> bool {
+    chunk.get(6..8) == Some(&(ChunkKind::State as u16).to_le_bytes())
 }
 
 /// Returns the bytes with which `chunk` continues [`SnapshotMeta::state`].

@@ -255,6 +255,17 @@ impl SnapshotReader {
         Ok(Some(bytes))
     }
 
+    /// Reads the chunks that continue the state of the meta chunk, which must be the last one read.
+    pub async fn state_parts(&mut self) -> Result<Vec<Bytes>, SnapshotError> {
+        let mut parts = Vec::new();
+        while self.position.chunk < self.chunks.count
+            && chunk::is_state_part(&self.content.peek(HEADER).await?)
+        {
+            parts.extend(self.next_chunk().await?);
+        }
+        Ok(parts)
+    }
+
     pub async fn close(self) -> Result<(), SnapshotError> {
         Ok(self.disk.close(self.file).await?)
     }

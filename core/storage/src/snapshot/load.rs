@@ -7,7 +7,7 @@ use basalt_base::{BucketId, LogIndex, TableId, Wire};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::chunk::{ChunkKind, open, read_row};
+use super::chunk::{ChunkKind, decode_state_part, open, read_row};
 use super::{SnapshotError, SnapshotMeta};
 use crate::inline_key::Key;
 use crate::store::Store;
@@ -37,6 +37,17 @@ impl SnapshotLoad {
     pub fn start(chunk: &Bytes) -> Result<SnapshotLoad, SnapshotError> {
         let (meta, intents) = (SnapshotMeta::from_chunk(chunk)?, VecDeque::new());
         Ok(SnapshotLoad { meta, next: 1, rows: 0, last: None, intents })
+    }
+
+    /// Adds the chunks that follow the first one and continue its state.
+    pub fn extend_state(&mut self, parts: &[Bytes]) -> Result<(), SnapshotError> {
+        let mut state = Vec::from(std::mem::take(&mut self.meta.state));
+        for part in parts {
+            state.extend_from_slice(&decode_state_part(part)?);
+            self.next += 1;
+        }
+        self.meta.state = state.into();
+        Ok(())
     }
 
     pub fn meta(&self) -> &SnapshotMeta {

@@ -108,6 +108,11 @@ impl SnapshotScan {
         }
     }
 
+    /// Leaves the next chunk number to a chunk that the caller writes.
+    pub fn skip_chunk(&mut self) {
+        self.number += 1;
+    }
+
     /// Returns whether the scan was started on `store`, which is false after a snapshot from the
     /// leader has replaced the store.
     pub fn belongs_to(&self, store: &Store) -> bool {
