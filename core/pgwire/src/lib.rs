@@ -47,6 +47,7 @@ pub mod frontend;
 pub mod pgoutput;
 pub mod replication;
 pub mod replication_command;
+mod saslprep;
 pub mod scram;
 pub mod transcript;
 

@@ -394,12 +394,9 @@ impl Client {
     }
 }
 
-/// Computes PBKDF2 with HMAC-SHA-256 for one output block. As in PostgreSQL, a password that
-/// SASLprep rejects is used unchanged.
+/// Computes PBKDF2 with HMAC-SHA-256 for one output block.
 fn salted_password(password: &str, salt: &[u8], iterations: u32) -> Key {
-    let prepared = stringprep::saslprep(password);
-    let password = prepared.as_deref().unwrap_or(password);
-    let keyed = keyed(password.as_bytes());
+    let keyed = keyed(crate::saslprep::prepare(password).as_bytes());
     let mut block: Key = keyed
         .clone()
         .chain_update(salt)
