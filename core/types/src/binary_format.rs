@@ -49,7 +49,8 @@ fn invalid(message: impl Into<String>) -> SqlError {
 
 /// Decodes and validates an untrusted binary value from a client.
 ///
-/// Errors: as [`decode`], and 22P02 for invalid JSON or 42622 for a `name` that is too long.
+/// Errors: as [`decode`], 22P02 for invalid JSON, 42622 for a `name` that is too long, and 0A000
+/// for an infinite interval.
 pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     if ty.is_oid_alias() {
         // For OID alias types, clients send only the OID and no name.
@@ -125,8 +126,8 @@ pub fn encode_column(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult
 }
 
 /// Validates a value of type `ty` that was decoded from a client's binary input, and returns it in
-/// canonical form. Checks the syntax of JSON and `jsonpath` values and the length of a `name`,
-/// which [`decode`] does not.
+/// canonical form. Checks the syntax of JSON and `jsonpath` values, the length of a `name`, and
+/// that an interval is finite, which [`decode`] does not.
 fn validate(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     match (ty, &value) {
         (SqlType::Json, Datum::Text(text)) => json::check(text)?,
@@ -140,13 +141,32 @@ fn validate(ty: SqlType, value: Datum) -> SqlResult<Datum> {
                 format!("Identifier must be less than {} characters.", limits::NAME_BYTES_MAX + 1),
             ));
         }
-        (SqlType::NameArray | SqlType::JsonArray | SqlType::JsonbArray, Datum::Array(elements)) => {
+        // PostgreSQL 17 and later represent the infinities by these values.
+        (
+            SqlType::Interval,
+            Datum::Interval(
+                Interval { months: i32::MAX, days: i32::MAX, micros: i64::MAX }
+                | Interval { months: i32::MIN, days: i32::MIN, micros: i64::MIN },
+            ),
+        ) => return Err(SqlError::unsupported("an infinite interval")),
+        (SqlType::Range(range), Datum::Ranges(ranges)) if range.subtype() == SqlType::Interval => {
+            for bound in ranges.iter().flat_map(|bounds| bounds.values()) {
+                validate(SqlType::Interval, bound.clone())?;
+            }
+        }
+        (_, Datum::Array(elements)) if ty.element().is_some_and(is_validated_in_arrays) => {
             let element = ty.element().unwrap_or(ty);
             return Ok(Datum::Array(elements.map(|value| validate(element, value.clone()))?));
         }
         _ => {}
     }
     Ok(value)
+}
+
+/// Returns whether [`validate`] checks the elements of an array of `element`.
+fn is_validated_in_arrays(element: SqlType) -> bool {
+    matches!(element, SqlType::Name | SqlType::Json | SqlType::Jsonb | SqlType::Interval)
+        || element.subtype() == Some(SqlType::Interval)
 }
 
 /// Decodes a value that [`encode`] produced, without applying a type modifier. NULL has no binary
