@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::http;
 use crate::inbox::{Inbox, ReactorInput};
-use crate::platform::{Listener, Platform, Writer, with_timeout};
+use crate::platform::{Listener, Platform, Reader, Writer, with_timeout};
 
 /// The maximum number of open connections to the ports of all plugins, per instance.
 pub const CONNECTIONS_MAX: usize = 512;
@@ -112,12 +112,14 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
                 Some(listener) => Ok(self.accept(listener).await),
                 None => Err(io::ErrorKind::AddrNotAvailable.into()),
             },
-            NetworkRequest::ConnectPostgres { address, tls, timeout_ms } => {
-                let connecting = self.platform.connect_postgres(&address, tls);
-                let connected =
-                    with_timeout(&self.platform, Duration::from_millis(timeout_ms), connecting);
-                let (reader, writer) = connected.await.ok_or(io::ErrorKind::TimedOut)??;
+            NetworkRequest::ConnectPostgres { address, tls, tcp } => {
+                let (reader, writer) = self.platform.connect_postgres(&address, tls, tcp).await?;
                 Ok(self.register(reader, writer, address))
+            }
+            NetworkRequest::IsEncrypted { connection } => {
+                let connections = self.connections.borrow();
+                let open = connections.get(&connection).ok_or(io::ErrorKind::NotConnected)?;
+                Ok(Reply::Flag(open.reader.is_encrypted()))
             }
             NetworkRequest::Receive { connection } => {
                 let read = self.when_ready(connection, Direction::Receive, |open, context| {

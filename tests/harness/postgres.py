@@ -47,5 +47,9 @@ class Postgres:
         finally:
             shutil.rmtree(self.directory, ignore_errors=True)
 
+    def restart(self):
+        log = self.directory / "log"
+        self._run("pg_ctl", "-D", self.directory / "data", "-l", log, "-m", "fast", "-w", "restart")
+
     def url(self):
         return f"postgresql://{USER}:{PASSWORD}@127.0.0.1:{self.port}/basalt"

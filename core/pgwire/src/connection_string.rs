@@ -122,11 +122,24 @@ impl ConnectionString {
         self
     }
 
-    /// Returns the time allowed for connecting and logging in to each server.
-    pub fn connect_timeout(&self) -> Duration {
-        let seconds = self.get("connect_timeout").and_then(|seconds| seconds.parse::<u16>().ok());
-        let seconds = seconds.filter(|seconds| *seconds > 0);
-        seconds.map_or(DEFAULT_CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()))
+    /// Returns the value of the integer option `keyword`, or `None` if it is absent. As in libpq, a
+    /// negative value counts as zero.
+    ///
+    /// # Errors
+    /// `42601` if the value is not an integer.
+    pub fn integer(&self, keyword: &str) -> SqlResult<Option<u32>> {
+        let parsed = self.get(keyword).map(|text| text.trim_ascii().parse::<i32>()).transpose();
+        let value = parsed.map_err(|_| invalid(&format!("invalid integer value of {keyword}")))?;
+        Ok(value.map(|value| value.max(0).cast_unsigned()))
+    }
+
+    /// Returns the time allowed for connecting to each address, and again for logging in.
+    ///
+    /// # Errors
+    /// As [`ConnectionString::integer`].
+    pub fn connect_timeout(&self) -> SqlResult<Duration> {
+        let seconds = self.integer("connect_timeout")?.filter(|seconds| *seconds > 0);
+        Ok(seconds.map_or(DEFAULT_CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into())))
     }
 
     /// Returns the options other than the password, in the keyword form.

@@ -12,13 +12,14 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_pgwire::client::{self, BindRequest, Client, ClientEvent, CopyEvent, Login, Reply};
 use basalt_pgwire::connection_string::{ConnectionString, Server};
 use basalt_pgwire::{Format, protocol_violation};
-use basalt_plugin_abi::network::{ClientTls, NetworkRequest, NetworkResult, Verification};
+use basalt_plugin_abi::network::{ClientTls, NetworkRequest, NetworkResult, TcpOptions};
 use basalt_plugin_abi::protocol::Reply as HostReply;
 use basalt_routine::random_bytes;
 use basalt_runtime::futures::with_timeout;
 use basalt_runtime::{Completion, Mono};
 use bytes::{Bytes, BytesMut};
 
+use crate::connection_options::{self, Encryption};
 use crate::engine::SubscriberEngine;
 
 /// The settings that make the server's text output unambiguous and exact.
@@ -42,6 +43,19 @@ pub struct Upstream {
     read: Option<Completion<NetworkResult>>,
 }
 
+/// The failure of one attempt to connect and log in.
+struct ConnectFailure {
+    cause: String,
+    /// If the login was refused, whether its connection used TLS.
+    refused_tls: Option<bool>,
+}
+
+impl From<SqlError> for ConnectFailure {
+    fn from(error: SqlError) -> ConnectFailure {
+        ConnectFailure { cause: error.message, refused_tls: None }
+    }
+}
+
 /// A connection of the host, which is closed when this is dropped.
 struct Socket {
     engine: Rc<dyn SubscriberEngine>,
@@ -60,40 +74,55 @@ impl Upstream {
     /// default `application_name`.
     ///
     /// # Errors
-    /// `08006` with the reason for the last server.
+    /// `08006` with the reasons for the last server, or `42601` for an invalid option.
     pub async fn connect(
         engine: &Rc<dyn SubscriberEngine>,
         options: &ConnectionString,
         application: &str,
         kind: SessionKind,
     ) -> SqlResult<Upstream> {
-        let mut reason = String::new();
+        let (tcp, mut reason) = (connection_options::tcp(options)?, String::new());
         for server in options.servers()? {
-            let attempt = async {
-                let socket = Socket::open(engine, options, &server).await?;
-                Upstream::log_in(socket, options, application, kind).await
+            let attempt = async |tls| {
+                let socket = Socket::open(engine, &server, tls, tcp).await?;
+                Upstream::open_session(socket, options, application, kind).await
             };
-            let timer = engine.deadline(engine.now() + options.connect_timeout());
-            let cause = match with_timeout(async { Some(attempt.await) }, timer).await {
-                Some(Ok(upstream)) => return Ok(upstream),
-                Some(Err(error)) => error.message,
-                None => "timeout expired".to_owned(),
+            let (first, fallback) = match connection_options::encryption(options, &server)? {
+                Encryption::Disabled => (None, None),
+                Encryption::Fallback(tls) => (None, Some(Some(tls))),
+                Encryption::Preferred(tls) if tls.is_required => (Some(tls), None),
+                Encryption::Preferred(tls) => (Some(tls), Some(None)),
             };
-            reason = format!("connection to server at \"{}\" failed: {cause}", server.address);
+            let mut failure = match attempt(first).await {
+                Ok(upstream) => return Ok(upstream),
+                Err(failure) => failure,
+            };
+            // The server's rules may admit only the other transport. If the host has already fallen
+            // back to plaintext, another attempt would only count as a second failed login.
+            if let Some(tls) = fallback.filter(|tls| failure.refused_tls == Some(tls.is_none())) {
+                match attempt(tls).await {
+                    Ok(upstream) => return Ok(upstream),
+                    Err(second) if second.cause == failure.cause => {}
+                    Err(second) => failure.cause += &format!("; {}", second.cause),
+                }
+            }
+            reason =
+                format!("connection to server at \"{}\" failed: {}", server.address, failure.cause);
         }
         Err(lost(format!("could not connect to the publisher: {reason}")))
     }
 
-    async fn log_in(
+    /// Logs in on `socket`, within `connect_timeout`.
+    async fn open_session(
         socket: Socket,
         options: &ConnectionString,
         application: &str,
         kind: SessionKind,
-    ) -> SqlResult<Upstream> {
+    ) -> Result<Upstream, ConnectFailure> {
         let user = options.get("user").ok_or_else(|| lost("no user name was specified"))?;
         let database = options.get("dbname").unwrap_or(user);
-        let random = random_bytes::<16>(&*socket.engine);
-        let nonce = &format!("{:032x}", u128::from_be_bytes(random));
+        let engine = socket.engine.clone();
+        let nonce = &format!("{:032x}", u128::from_be_bytes(random_bytes::<16>(&*engine)));
         let login = Login { user, database, password: options.get("password"), nonce };
         let client = Client::new(login).streaming_copies();
         let mut upstream = Upstream { socket, client, read: None };
@@ -107,9 +136,20 @@ impl Upstream {
         ];
         parameters
             .extend((kind == SessionKind::Replication).then_some(("replication", "database")));
-        upstream.send(|out| client::startup_packet(out, 0, &parameters)).await?;
-        upstream.reply().await?;
-        Ok(upstream)
+        let log_in = async {
+            upstream.send(|out| client::startup_packet(out, 0, &parameters)).await?;
+            upstream.reply().await
+        };
+        let timer = engine.deadline(engine.now() + options.connect_timeout()?);
+        match with_timeout(async { Some(log_in.await) }, timer).await {
+            Some(Ok(_)) => Ok(upstream),
+            Some(Err(error)) if error.state.code().starts_with("28") => {
+                let refused_tls = Some(upstream.socket.is_encrypted().await);
+                Err(ConnectFailure { cause: error.message, refused_tls })
+            }
+            Some(Err(error)) => Err(error.into()),
+            None => Err(lost("timeout expired").into()),
+        }
     }
 
     /// Returns the value of a parameter that the server reports, such as `server_version`.
@@ -124,6 +164,11 @@ impl Upstream {
             .unwrap_or_default()
             .split(|c: char| !c.is_ascii_digit());
         numbers.next().and_then(|major| major.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns whether the server is Basalt instead of PostgreSQL.
+    pub fn is_basalt(&self) -> bool {
+        self.parameter("server_version").is_some_and(|version| version.contains("(Basalt "))
     }
 
     /// Runs a simple query, and returns the rows of its statements. A null is `None`.
@@ -258,14 +303,11 @@ impl Upstream {
 impl Socket {
     async fn open(
         engine: &Rc<dyn SubscriberEngine>,
-        options: &ConnectionString,
         server: &Server,
+        tls: Option<ClientTls>,
+        tcp: TcpOptions,
     ) -> SqlResult<Socket> {
-        let request = NetworkRequest::ConnectPostgres {
-            address: server.address.clone(),
-            tls: client_tls(options, server),
-            timeout_ms: options.connect_timeout().as_secs() * 1_000,
-        };
+        let request = NetworkRequest::ConnectPostgres { address: server.address.clone(), tls, tcp };
         let (connected, spawner) = (engine.start_request(&request), engine.spawner());
         let ((opened, resolver), engine) = (spawner.completion(), engine.clone());
         // The host cannot cancel the request. If the caller has stopped waiting, this task drops
@@ -278,27 +320,11 @@ impl Socket {
         });
         opened.await.unwrap_or_else(|| Err(lost("the instance is stopping")))
     }
-}
 
-/// Returns the TLS options that correspond to libpq's `sslmode`, or `None` for plaintext.
-fn client_tls(options: &ConnectionString, server: &Server) -> Option<ClientTls> {
-    let (mode, root_file) =
-        (options.get("sslmode").unwrap_or("prefer"), options.get("sslrootcert"));
-    let verification = match mode {
-        "disable" => return None,
-        "verify-full" => Verification::Full,
-        "verify-ca" => Verification::Authority,
-        "require" if root_file.is_some() => Verification::Authority,
-        _ => Verification::None,
-    };
-    let identity_files = options.get("sslcert").zip(options.get("sslkey"));
-    Some(ClientTls {
-        is_required: !matches!(mode, "allow" | "prefer"),
-        server_name: server.name.clone(),
-        verification,
-        root_file: root_file.filter(|file| *file != "system").map(str::to_owned),
-        identity_files: identity_files.map(|(chain, key)| (chain.to_owned(), key.to_owned())),
-    })
+    async fn is_encrypted(&self) -> bool {
+        let request = NetworkRequest::IsEncrypted { connection: self.connection };
+        matches!(self.engine.start_request(&request).await, Some(Ok(HostReply::Flag(true))))
+    }
 }
 
 /// Returns the reply in `event`, or the error that the server has reported.

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker, ready};
@@ -134,12 +135,17 @@ impl<P: Platform, M: Wire> Dialer<P, M> {
     }
 
     /// Logs a failed dial. An authentication failure is a rate-limited warning, because it needs an
-    /// operator. An unreachable peer is logged at debug level, because higher layers report it.
+    /// operator. So is a failed lookup or a timeout, whose cause higher layers cannot name. They
+    /// report a peer that is merely down, so that is logged at debug level.
     fn log_failure(&self, error: &PeerAuthError) {
         let peer = &self.peer.0;
         let now = self.platform.now().mono;
+        let is_unexplained = matches!(error, PeerAuthError::Io(error)
+            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::TimedOut));
         if error.is_rejection() && self.authenticator.should_log(peer, now) {
             tracing::warn!(%peer, "peer authentication failed: {error}");
+        } else if is_unexplained && self.authenticator.should_log(&format!("dial {peer}"), now) {
+            tracing::warn!(%peer, %error, "could not connect to peer");
         } else {
             tracing::debug!(%peer, %error, "could not connect to peer");
         }

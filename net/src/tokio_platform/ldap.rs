@@ -28,12 +28,13 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::dial;
 use crate::affinity::CpuAffinity;
 use crate::tls_client::{self, Verification};
 
 /// The name of the thread that runs the checks. A panic on it must not end the process.
 pub const THREAD_NAME: &str = "basalt-ldap";
-/// The time after which the next server is tried.
+/// The time after which the next address or server is tried.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for a whole check, including the wait for its turn.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -97,17 +98,21 @@ async fn ask_servers(login: &LdapLogin) -> io::Result<bool> {
     let _turn = TURNS.acquire().await.map_err(io::Error::other)?;
     let mut failures = Vec::new();
     for host in &login.directory.hosts {
-        match timeout(SERVER_TIMEOUT, ask_server(host, login)).await {
-            Ok(Ok(verdict)) => return Ok(verdict),
-            Ok(Err(error)) => failures.push(format!("{host}: {error}")),
-            Err(_) => failures.push(format!("{host}: timed out")),
+        let attempt = async {
+            let name = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+            let address = format!("{name}:{}", login.directory.port);
+            let stream = dial::connect(&address, SERVER_TIMEOUT).await?;
+            dial::within(SERVER_TIMEOUT, "the request", ask_server(stream, host, login)).await
+        };
+        match attempt.await {
+            Ok(verdict) => return Ok(verdict),
+            Err(error) => failures.push(format!("{host}: {error}")),
         }
     }
     Err(io::Error::other(failures.join("; ")))
 }
 
-async fn ask_server(host: &str, login: &LdapLogin) -> io::Result<bool> {
-    let mut stream = TcpStream::connect((host, login.directory.port)).await?;
+async fn ask_server(mut stream: TcpStream, host: &str, login: &LdapLogin) -> io::Result<bool> {
     stream.set_nodelay(true)?;
     match login.directory.encryption {
         LdapEncryption::None => return converse(stream, |ldap| bind(ldap, login)).await,

@@ -1,9 +1,10 @@
 //! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
-mod certificate;
+mod dial;
 pub mod ldap;
 mod postgres_client;
 mod socket;
+mod tcp_info;
 mod tls;
 
 use std::fs::File;
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use basalt_core::plugin::abi::network::{ClientTls, LdapLogin};
+use basalt_core::plugin::abi::network::{ClientTls, LdapLogin, TcpOptions};
 use basalt_core::runtime::{Mono, Now, Wall};
 
 use crate::affinity::CpuAffinity;
@@ -25,8 +26,6 @@ pub use socket::{ReadHalf, SocketListener, WriteHalf};
 pub use tls::{PeerTls, Tls, TlsError};
 use tokio::sync::watch;
 
-/// The timeout for connecting to a peer, including TLS.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of tasks that run between polls of the sockets. It is large so that one turn sees a
 /// whole burst.
 const TASKS_PER_POLL: u32 = 512;
@@ -118,18 +117,16 @@ impl Platform for TokioPlatform {
     }
 
     async fn connect(&self, address: &str) -> io::Result<(ReadHalf, WriteHalf)> {
-        match tokio::time::timeout(CONNECT_TIMEOUT, socket::connect(address, self.tls())).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        }
+        socket::connect(address, self.tls()).await
     }
 
     async fn connect_postgres(
         &self,
         address: &str,
         tls: Option<ClientTls>,
+        tcp: TcpOptions,
     ) -> io::Result<(ReadHalf, WriteHalf)> {
-        postgres_client::connect(address, tls).await.map(socket::halves)
+        postgres_client::connect(address, tls, tcp).await.map(socket::halves)
     }
 
     async fn check_ldap(&self, login: LdapLogin) -> io::Result<bool> {

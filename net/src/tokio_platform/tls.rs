@@ -32,8 +32,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::certificate;
-use crate::platform::{TlsNegotiation, TlsRequired};
+use super::tcp_info;
+use crate::certificate;
+use crate::platform::{Silence, TlsNegotiation, TlsRequired};
 use crate::tls_client::{self, Verification};
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
@@ -307,6 +308,10 @@ impl SharedTlsStream {
             Some(der) => Transport::Certified { common_name: certificate::common_name(der) },
             None => Transport::Tls,
         }
+    }
+
+    pub fn silence(&self) -> Option<Silence> {
+        tcp_info::silence(self.stream.borrow().get_ref().0)
     }
 
     pub fn poll_read(

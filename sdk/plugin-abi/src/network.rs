@@ -34,11 +34,12 @@ pub enum NetworkRequest {
         connection: u64,
     },
     /// Connects to the PostgreSQL server at `address`, given as `host:port`, and negotiates TLS as
-    /// `tls` specifies. The reply is `Accepted`.
+    /// `tls` specifies. The reply is `Accepted`. It always arrives, because each step has a
+    /// timeout.
     ConnectPostgres {
         address: String,
         tls: Option<ClientTls>,
-        timeout_ms: u64,
+        tcp: TcpOptions,
     },
     /// Describes a client's connection. The reply is `Bytes`, an encoded [`Transport`].
     DescribeClient {
@@ -61,6 +62,10 @@ pub enum NetworkRequest {
         task: u64,
         #[serde(with = "serde_bytes")]
         input: Vec<u8>,
+    },
+    /// Asks whether a connection to a PostgreSQL server uses TLS. The reply is `Flag`.
+    IsEncrypted {
+        connection: u64,
     },
 }
 
@@ -124,10 +129,22 @@ pub enum LdapLookup {
     Search { base_dn: String, bind_dn: String, bind_password: Password, filter: String },
 }
 
+/// The TCP options of a connection to a PostgreSQL server. `None` selects the host's default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TcpOptions {
+    /// The time allowed for each address of the server, including the negotiation of TLS.
+    pub connect_timeout_ms: u64,
+    pub has_keepalives: bool,
+    pub keepalive_idle_seconds: Option<u32>,
+    pub keepalive_interval_seconds: Option<u32>,
+    pub keepalive_count: Option<u32>,
+    pub user_timeout_ms: Option<u32>,
+}
+
 /// The TLS options of a connection to a PostgreSQL server. Files are in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientTls {
-    /// Whether the connection fails if the server does not offer TLS.
+    /// Whether the connection fails if TLS cannot be negotiated, instead of using plaintext.
     pub is_required: bool,
     pub server_name: String,
     pub verification: Verification,

@@ -101,5 +101,5 @@ pub fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
         return Ok(tls_client::config(Verification::None, RootCertStore::empty()));
     };
     let roots = tls_client::read_roots(Some(path)).context("cannot use sslrootcert")?;
-    Ok(tls_client::config(Verification::Full, roots))
+    Ok(tls_client::libpq_config(Verification::Full, roots))
 }

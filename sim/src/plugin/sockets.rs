@@ -62,6 +62,7 @@ impl Sockets {
                 Err("not a socket operation".to_owned())
             }
             NetworkRequest::ConnectPostgres { .. } => Err("connection refused".to_owned()),
+            NetworkRequest::IsEncrypted { .. } => Ok(Reply::Flag(false)),
             NetworkRequest::DescribeClient { .. } => {
                 Ok(Reply::Bytes(encode(&Transport::Plaintext)))
             }
