@@ -25,9 +25,10 @@ use std::time::Duration;
 
 use basalt_core::base::ConnId;
 use basalt_core::plugin::abi::network::Transport;
-use basalt_core::runtime::{ConnKind, Event, PeerAddr};
+use basalt_core::runtime::{ConnKind, Event, Mono, PeerAddr};
 use bytes::Bytes;
 
+use crate::client_watchdog::{CHECK_INTERVAL, ClientWatchdog};
 use crate::flow_control::FlowControl;
 use crate::greeting::read_greeting;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
@@ -58,6 +59,7 @@ const REFUSALS_MAX: usize = 64;
 struct Client<W> {
     buffer: WriteBuffer<W>,
     transport: Transport,
+    watchdog: Rc<ClientWatchdog>,
     /// The bytes written to the socket but not yet reported in `Event::Flushed`.
     unreported_bytes: usize,
     /// Whether the connection is in `Clients::report_pending`.
@@ -90,6 +92,8 @@ pub struct Clients<P: Platform, M> {
     disconnected: Vec<ConnId>,
     connections_max: usize,
     refusals: Rc<()>,
+    /// The time before which no watchdog is consulted.
+    next_watch: Mono,
 }
 
 impl<P: Platform, M: 'static> Clients<P, M> {
@@ -103,6 +107,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             disconnected: Vec::new(),
             connections_max,
             refusals: Rc::new(()),
+            next_watch: Mono(0),
         }
     }
 
@@ -124,9 +129,11 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         let flow_control = Rc::new(FlowControl::default());
         let buffer = WriteBuffer::new(Some(writer), flow_control.clone());
         let certificate_hash = reader.certificate_hash();
+        let watchdog = Rc::new(ClientWatchdog::default());
         let client = Client {
             buffer,
             transport: reader.transport(),
+            watchdog: watchdog.clone(),
             unreported_bytes: 0,
             is_report_pending: false,
             dirty: false,
@@ -140,6 +147,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             conn,
             reader,
             flow_control,
+            watchdog,
         ));
         events.push(Event::Accepted { conn, kind, remote: remote.into_boxed_str() });
         events.extend(
@@ -214,6 +222,25 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     pub fn throttle(&mut self, conn: ConnId, paused: bool) {
         if let Some(client) = self.slots.get_mut(conn) {
             client.buffer.flow_control().set_paused(paused);
+        }
+    }
+
+    /// Sets the silence after which the machine of `conn` counts as failed. Zero restores the
+    /// default.
+    pub fn set_ack_timeout(&mut self, conn: ConnId, timeout: Duration) {
+        if let Some(client) = self.slots.get_mut(conn) {
+            client.watchdog.set_timeout(timeout);
+        }
+    }
+
+    /// Makes the read tasks of the connections that are due at `now` check their clients' machines.
+    pub fn watch(&mut self, now: Mono) {
+        if now < self.next_watch {
+            return;
+        }
+        self.next_watch = now + CHECK_INTERVAL;
+        for client in self.slots.values().filter(|client| client.watchdog.request_if_due(now)) {
+            client.buffer.flow_control().wake_reader();
         }
     }
 
@@ -450,11 +477,19 @@ async fn read<P: Platform, M: 'static>(
     conn: ConnId,
     mut reader: P::Reader,
     flow_control: Rc<FlowControl>,
+    watchdog: Rc<ClientWatchdog>,
 ) {
+    let is_lost = |reader: &P::Reader| {
+        reader.silence().is_some_and(|silence| watchdog.is_lost(platform.now().mono, silence))
+    };
     loop {
         let read_outcome = poll_fn(|context| match flow_control.poll_may_read(context) {
-            Poll::Pending => Poll::Pending,
             Poll::Ready(Err(_)) => Poll::Ready(ReadOutcome::ShutDown),
+            _ if watchdog.take_request() && is_lost(&reader) => {
+                tracing::info!("client's machine does not respond: closing its connection");
+                Poll::Ready(ReadOutcome::Disconnected)
+            }
+            Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(())) => {
                 inbox.poll_read(&mut reader, context, Bytes::copy_from_slice).map(|outcome| {
                     outcome.ok().flatten().map_or(ReadOutcome::Disconnected, ReadOutcome::Bytes)

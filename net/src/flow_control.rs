@@ -55,6 +55,11 @@ impl FlowControl {
         wake(&self.write_waker);
     }
 
+    /// Wakes the task that reads, even if reading is paused.
+    pub fn wake_reader(&self) {
+        wake(&self.read_waker);
+    }
+
     pub fn is_shut_down(&self) -> bool {
         self.state.get() == FlowState::ShutDown
     }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::OpId;
-use basalt_core::plugin::abi::network::{ClientTls, LdapLogin, Transport};
+use basalt_core::plugin::abi::network::{ClientTls, LdapLogin, TcpOptions, Transport};
 use basalt_core::runtime::{DiskOp, DiskResult, Mono, Now};
 use bytes::{Buf, Bytes};
 
@@ -68,7 +68,8 @@ pub trait Platform: Clone + 'static {
 
     async fn listen(&self, endpoint: &Endpoint) -> io::Result<Self::Listener>;
 
-    /// Connects to a peer at `host:port`, timing out after a few seconds.
+    /// Connects to a peer at `host:port`. Fails with `NotFound` if the name cannot be resolved, and
+    /// with `TimedOut` if its addresses stay silent for a few seconds each.
     async fn connect(&self, address: &str) -> io::Result<(Self::Reader, Self::Writer)>;
 
     /// Connects to a PostgreSQL server at `host:port`, and negotiates TLS as `tls` specifies.
@@ -76,6 +77,7 @@ pub trait Platform: Clone + 'static {
         &self,
         _address: &str,
         _tls: Option<ClientTls>,
+        _tcp: TcpOptions,
     ) -> io::Result<(Self::Reader, Self::Writer)> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -153,6 +155,15 @@ pub trait Listener: 'static {
     fn address(&self) -> String;
 }
 
+/// The lack of responses from the machine at the other end of a TCP connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Silence {
+    /// The time since the machine's last acknowledgment.
+    pub duration: Duration,
+    /// The number of consecutive retransmissions or probes that it has not answered.
+    pub unanswered: u8,
+}
+
 /// The receiving half of a connection.
 pub trait Reader: 'static {
     /// Reads into the start of `buffer` and returns the byte count, which is 0 at the end of the
@@ -171,6 +182,12 @@ pub trait Reader: 'static {
     /// Returns the hash for channel binding of the certificate that the server has presented on an
     /// accepted connection, or `None` if there is none.
     fn certificate_hash(&self) -> Option<bytes::Bytes> {
+        None
+    }
+
+    /// Returns the silence of the other machine, or `None` if there is no such machine. This may
+    /// cost a system call.
+    fn silence(&self) -> Option<Silence> {
         None
     }
 

@@ -446,6 +446,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         if now.mono >= self.timer.at {
             self.timer.at = Mono::NEVER;
             self.clients.report_flushed(&mut self.events);
+            self.clients.watch(now.mono);
             self.events.push(Event::Tick);
         }
         if self.events.is_empty() {
@@ -749,6 +750,9 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 }
                 Effect::Close { conn } => self.clients.close(conn),
                 Effect::Throttle { conn, paused } => self.clients.throttle(conn, paused),
+                Effect::SetAckTimeout { conn, timeout_ms } => {
+                    self.clients.set_ack_timeout(conn, Duration::from_millis(timeout_ms.into()));
+                }
                 Effect::Wake { at } => self.timer.at = at,
                 Effect::Inspected { request, body } => {
                     if let Some(reply) = self.inspections.remove(&request) {

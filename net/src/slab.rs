@@ -56,6 +56,10 @@ impl<T> ConnSlab<T> {
         }
     }
 
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.slots.iter().flatten().map(|(_, value)| value)
+    }
+
     pub fn remove(&mut self, id: ConnId) -> Option<T> {
         self.get_mut(id)?;
         self.free.push(index(id));

@@ -68,6 +68,9 @@ pub enum Effect<M> {
     /// already read are still delivered, and bytes sent during the pause are delivered afterward. A
     /// disconnect may go unnoticed while the connection is paused.
     Throttle { conn: ConnId, paused: bool },
+    /// Sets how long a client's machine may fail to acknowledge output before the host closes the
+    /// connection. Zero restores the host's default.
+    SetAckTimeout { conn: ConnId, timeout_ms: u32 },
     /// Submits a disk operation, which completes with `Event::DiskDone`. `op` must not have been
     /// used before.
     Disk { op: OpId, operation: DiskOp },

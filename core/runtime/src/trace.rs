@@ -191,6 +191,9 @@ impl Trace {
                 self.number(conn.0);
                 self.number(u64::from(*paused));
             }
+            Effect::SetAckTimeout { conn, timeout_ms } => {
+                self.numbers([110, conn.0, u64::from(*timeout_ms)]);
+            }
             Effect::Disk { op, operation } => {
                 self.number(105);
                 self.number(op.0);

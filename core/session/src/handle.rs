@@ -41,6 +41,8 @@ pub struct FlushAction {
     /// Whether to pause (`true`) or resume (`false`) reading from the connection. `None` means no
     /// change.
     pub throttle: Option<bool>,
+    /// The new value of `tcp_user_timeout`. `None` means no change.
+    pub ack_timeout_ms: Option<u32>,
 }
 
 /// A handle to a session. Clones refer to the same session.
@@ -175,11 +177,15 @@ impl SessionHandle {
         }
         let paused = shared.is_overfull();
         let changed = shared.paused.replace(paused) != paused;
+        let ack_timeout_ms = shared.ack_timeout_ms.get();
         FlushAction {
             bytes: drained.bytes,
             close: drained.close,
             errors: drained.errors,
             throttle: changed.then_some(paused),
+            ack_timeout_ms: (shared.reported_ack_timeout_ms.replace(ack_timeout_ms)
+                != ack_timeout_ms)
+                .then_some(ack_timeout_ms),
         }
     }
 
@@ -215,6 +221,9 @@ pub(super) struct SessionShared {
     inbox_limit: usize,
     /// The throttle state last reported to the instance.
     paused: Cell<bool>,
+    /// The value of `tcp_user_timeout`, and the value last reported to the instance.
+    pub ack_timeout_ms: Cell<u32>,
+    reported_ack_timeout_ms: Cell<u32>,
     /// The hash of the server's TLS certificate, if there is one, until the login takes it.
     pub certificate_hash: RefCell<Option<Bytes>>,
     pub output: RefCell<OutputQueue>,
@@ -255,6 +264,8 @@ impl SessionShared {
             inbox_memory: RefCell::default(),
             inbox_limit,
             paused: Cell::new(false),
+            ack_timeout_ms: Cell::new(0),
+            reported_ack_timeout_ms: Cell::new(0),
             certificate_hash: RefCell::default(),
             output: RefCell::new(output),
             interrupt: Interrupt::default(),

@@ -419,6 +419,8 @@ impl<E: Engine> Session<E> {
             if self.state_report.is_some() { u64::MAX } else { settings.version() };
         self.client.encoding = settings.client_encoding();
         self.client.min_notice_level = settings.min_notice_level();
+        let ack_timeout = settings.timeouts().tcp_user.unwrap_or_default();
+        self.client.shared.ack_timeout_ms.set(ack_timeout.as_millis() as u32);
         for (name, value) in settings.take_unreported() {
             self.client.message(|out| backend::parameter_status(out, name, &value));
         }

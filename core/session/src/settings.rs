@@ -217,6 +217,8 @@ pub struct Timeouts {
     pub idle_session: Option<Duration>,
     pub transaction: Option<Duration>,
     pub wal_sender: Option<Duration>,
+    /// The value of `tcp_user_timeout`, for which `None` means the host's default.
+    pub tcp_user: Option<Duration>,
 }
 
 /// The settings for shard-aware drivers.

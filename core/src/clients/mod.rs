@@ -183,6 +183,9 @@ impl Clients {
             if let Some(paused) = flush.throttle {
                 env.effects.push(Effect::Throttle { conn, paused });
             }
+            if let Some(timeout_ms) = flush.ack_timeout_ms {
+                env.effects.push(Effect::SetAckTimeout { conn, timeout_ms });
+            }
             if flush.close {
                 env.effects.push(Effect::Close { conn });
             }

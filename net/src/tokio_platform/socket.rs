@@ -13,14 +13,17 @@ use bytes::Bytes;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::tcp::ReuniteError;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsStream;
 
 use super::tls::{EncryptedWriter, MaybeTlsStream, SharedTlsStream, Tls};
-use crate::platform::{Listener, Reader, Writer};
+use super::{dial, tcp_info};
+use crate::platform::{Listener, Reader, Silence, Writer};
 
 /// The length of the kernel's queue of pending TCP connections.
 const BACKLOG: u32 = 4096;
+/// The timeout for connecting to one address of a peer, and again for the TLS handshake.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The `TCP_USER_TIMEOUT` of outbound peer connections: how long sent data may stay unacknowledged
 /// before the connection fails.
 const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -129,6 +132,14 @@ impl Reader for ReadHalf {
             ReadHalf::Encrypted(stream) => stream.transport(),
         }
     }
+
+    fn silence(&self) -> Option<Silence> {
+        match self {
+            ReadHalf::Tcp(half) => tcp_info::silence(half.as_ref()),
+            ReadHalf::Unix(_) => None,
+            ReadHalf::Encrypted(stream) => stream.silence(),
+        }
+    }
 }
 
 impl Writer for WriteHalf {
@@ -164,7 +175,7 @@ pub enum SocketListener {
 impl SocketListener {
     /// Listens on the first address that `host:port` resolves to.
     pub async fn tcp(address: &str) -> io::Result<SocketListener> {
-        let address = lookup_host(address).await?.next().ok_or_else(unresolved)?;
+        let address = dial::resolve(address).await?[0];
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
@@ -236,21 +247,12 @@ impl Drop for SocketListener {
 /// Connects to the first reachable address that `address` resolves to, using TLS if `tls` is
 /// configured for peers.
 pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, WriteHalf)> {
-    let mut failure = unresolved();
-    for resolved in lookup_host(address).await? {
-        match TcpStream::connect(resolved).await {
-            Ok(stream) => {
-                configure(&stream)?;
-                SockRef::from(&stream).set_tcp_user_timeout(Some(PEER_ACK_TIMEOUT))?;
-                return Ok(halves(match &tls {
-                    Some(tls) => tls.connect(stream, address).await?,
-                    None => MaybeTlsStream::Plain(stream),
-                }));
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    let stream = dial::connect(address, PEER_CONNECT_TIMEOUT).await?;
+    configure(&stream)?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(PEER_ACK_TIMEOUT))?;
+    let Some(tls) = tls else { return Ok(halves(MaybeTlsStream::Plain(stream))) };
+    let handshake = tls.connect(stream, address);
+    dial::within(PEER_CONNECT_TIMEOUT, "the TLS handshake", handshake).await.map(halves)
 }
 
 /// Disables Nagle's algorithm and enables keepalive probes.
@@ -259,19 +261,21 @@ pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, W
 /// the kernel's defaults, the session of such a client would keep its locks for over two hours.
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE_INTERVAL)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_PROBES);
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+    SockRef::from(stream).set_tcp_keepalive(&keepalive())
 }
 
-fn unresolved() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "host name did not resolve to any address")
+/// Returns the default settings of keepalive probes.
+pub fn keepalive() -> TcpKeepalive {
+    TcpKeepalive::new()
+        .with_time(KEEPALIVE_INTERVAL)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES)
 }
 
 #[cfg(test)]
 mod tests {
+    use basalt_core::plugin::abi::network::TcpOptions;
+
     use super::*;
     use crate::tokio_platform::postgres_client;
 
@@ -280,7 +284,10 @@ mod tests {
         let listener = SocketListener::tcp("127.0.0.1:0").await.unwrap();
         let address = listener.address();
         let (to_peer, _) = connect(&address, None).await.unwrap();
-        let (to_publisher, _) = halves(postgres_client::connect(&address, None).await.unwrap());
+        let tcp =
+            TcpOptions { connect_timeout_ms: 10_000, has_keepalives: true, ..Default::default() };
+        let (to_publisher, _) =
+            halves(postgres_client::connect(&address, None, tcp).await.unwrap());
         let (accepted, ..) = listener.accept().await.unwrap();
         for half in [to_peer, to_publisher, accepted] {
             let ReadHalf::Tcp(half) = half else { panic!("expected plain TCP") };

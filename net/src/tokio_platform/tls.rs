@@ -32,8 +32,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::tcp_info;
-use crate::certificate;
+use super::{certificate, tcp_info};
 use crate::platform::{Silence, TlsNegotiation, TlsRequired};
 use crate::tls_client::{self, Verification};
 

@@ -235,6 +235,8 @@ impl World<'_> {
             Effect::Write { conn, bytes } => self.node_writes(host, at_ns, conn, bytes),
             Effect::Close { conn } => self.node_closes(host, at_ns, conn),
             Effect::Throttle { conn, paused } => self.throttle(host, conn, paused),
+            // Simulated connections have no acknowledgments.
+            Effect::SetAckTimeout { .. } => {}
             Effect::Disk { op, operation } => {
                 let machine = &mut self.hosts[usize::from(host)];
                 let issued = machine.disk.issue(at_ns, operation);

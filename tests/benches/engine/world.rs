@@ -179,7 +179,7 @@ impl World {
             }
             Effect::Wake { at } => self.wake = at,
             // The client waits for each response, so it needs no backpressure.
-            Effect::Throttle { .. } => {}
+            Effect::Throttle { .. } | Effect::SetAckTimeout { .. } => {}
             effect => panic!("unexpected effect from a single healthy instance: {effect:?}"),
         }
     }

@@ -130,6 +130,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "peer_auth",
             "write_buffer",
             "greeting",
+            "client_watchdog",
             "clients",
             "outbound",
             "http",

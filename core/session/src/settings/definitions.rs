@@ -444,6 +444,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         "Not used: see the server's settings.",
     ),
     row(
+        "tcp_user_timeout",
+        "0",
+        MILLISECONDS,
+        "Ends sessions whose client's machine does not respond; 0 means 100 seconds.",
+    ),
+    row(
         "temp_buffers",
         "8192",
         KILOBYTES,

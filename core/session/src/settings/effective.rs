@@ -154,6 +154,7 @@ impl Settings {
             idle_session: timeout("idle_session_timeout"),
             transaction: timeout("transaction_timeout"),
             wal_sender: timeout("wal_sender_timeout"),
+            tcp_user: timeout("tcp_user_timeout"),
         };
         let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
         let isolation = self.raw(definitions::position("transaction_isolation"));

@@ -246,7 +246,6 @@ pub static INERT_SETTINGS: &[Setting] = &[
     row("syslog_ident", "postgres", CONFIG_FILE_ONLY),
     row("syslog_sequence_numbers", "on", CONFIG_FILE_ONLY),
     row("syslog_split_messages", "on", CONFIG_FILE_ONLY),
-    row("tcp_user_timeout", "0", int(Unit::Milliseconds)),
     row("temp_file_limit", "-1", int(Unit::Kilobytes)),
     row("temp_tablespaces", "", SettingKind::Text),
     row("timezone_abbreviations", "Default", SettingKind::Only { accepted: &["Default"], canonical: "Default" }),
