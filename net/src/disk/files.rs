@@ -159,7 +159,9 @@ impl Files {
             |error: io::Error| open.failed(&format!("reserve {reserve} bytes for"), &error);
         let mut end = file.metadata().map_err(failed)?.len();
         if end < reserve {
-            match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, end, reserve - end) {
+            let call =
+                || rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, end, reserve - end);
+            match rustix::io::retry_on_intr(call) {
                 Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
                 Err(error) => return Err(failed(error.into())),
             }
@@ -216,7 +218,7 @@ impl Files {
 }
 
 fn free_space(path: &Path) -> io::Result<u64> {
-    let space = rustix::fs::statvfs(path)?;
+    let space = rustix::io::retry_on_intr(|| rustix::fs::statvfs(path))?;
     Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
