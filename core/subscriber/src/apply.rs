@@ -201,9 +201,10 @@ impl Applier<'_> {
         match message {
             Message::Type { .. } | Message::Origin { .. } => {}
             Message::Relation(relation) => {
-                if let Some(Some((_, mut target))) = self.targets.remove(&relation.oid) {
-                    target.flush(routine_context)?;
-                }
+                // After a rename, or a change of partitions, the relation can lead to local rows
+                // for which another relation has unwritten changes.
+                self.flush(routine_context)?;
+                self.targets.remove(&relation.oid);
                 self.relations.insert(relation.oid, relation);
             }
             Message::Begin { commit_lsn, .. } if !self.is_in_transaction => {

@@ -11,11 +11,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`upstream`] | a connection to a publisher |
+//! | [`upstream`], `connection_options` | a connection to a publisher, and its TCP and TLS options |
 //! | [`subscription_statement`] | the statements that must talk to a publisher |
 //! | [`supervisor`] | the start, stop and restart of workers, and their statistics |
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
+//! | `copy_snapshot` | the snapshot and the lock under which a table is copied |
 //! | [`cluster_source`] | the requests of a subscription to a whole Basalt cluster |
 //! | `target_table` | the statements that apply changes to one table |
 //! | `engine`, `state` | the services of the instance, and the workers that it runs |
@@ -32,6 +33,8 @@
 
 mod apply;
 pub mod cluster_source;
+mod connection_options;
+mod copy_snapshot;
 mod engine;
 mod state;
 pub mod subscription_statement;

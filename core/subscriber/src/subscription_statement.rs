@@ -286,8 +286,18 @@ impl Statement<'_> {
         for name in def.publications.iter().filter(|name| !found.contains(name)) {
             self.warn(&format!("publication \"{name}\" does not exist on the publisher"));
         }
+        // If one publication lists a partition and another its ancestor, the copy of the ancestor
+        // includes the partition's rows, and their changes arrive under the ancestor's name.
         let sql = format!(
-            "SELECT DISTINCT schemaname, tablename FROM pg_catalog.pg_publication_tables WHERE pubname IN ({listed})"
+            "WITH listed AS ( \
+               SELECT DISTINCT c.oid, n.nspname, c.relname FROM pg_catalog.pg_publication_tables p \
+               JOIN pg_catalog.pg_namespace n ON n.nspname = p.schemaname \
+               JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = p.tablename \
+               WHERE p.pubname IN ({listed})) \
+             SELECT nspname, relname FROM listed EXCEPT \
+             SELECT l.nspname, l.relname \
+             FROM listed l CROSS JOIN LATERAL pg_catalog.pg_partition_ancestors(l.oid) a \
+             JOIN listed ancestor ON ancestor.oid = a.relid::oid WHERE ancestor.oid <> l.oid"
         );
         self.request.tables = Some(self.fetch_names(upstream, &sql).await?);
         Ok(())

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::replication_request::WorkerReport;
 use basalt_catalog::replication::SubscriptionScope;
 use basalt_cluster::replication_activity::WorkerActivity;
@@ -27,6 +27,8 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 const TRANSIENT_RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay after any other error, which is PostgreSQL's `wal_retrieve_retry_interval`.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The text that is logged instead of a message that may quote a row.
+const OMITTED_MESSAGE: &str = "(omitted: see pg_stat_subscription_stats.last_error)";
 
 /// Starts and stops this instance's workers to match the catalog and the leadership.
 pub fn advance(engine: &Rc<dyn SubscriberEngine>) {
@@ -125,10 +127,21 @@ fn record_end(worker: &Worker, error: Option<&SqlError>) {
     );
     if activity.last_error.as_ref() != Some(&text) {
         // The detail is not logged, because it may quote rows.
-        let (subscription, context) = (&worker.subscription.name, fields.context.as_deref());
-        tracing::warn!(subscription, %error, context, "logical replication failed; it will be retried");
+        tracing::warn!(
+            subscription = worker.subscription.name,
+            sqlstate = error.state.code(),
+            error = if may_quote_value(error) { OMITTED_MESSAGE } else { &error.message },
+            context = fields.context.as_deref(),
+            "logical replication failed; it will be retried"
+        );
     }
     activity.last_error = Some(text);
+}
+
+/// Returns whether the message of `error` may quote a value of a row, as those of input functions
+/// and of `RAISE` in a trigger do.
+fn may_quote_value(error: &SqlError) -> bool {
+    matches!(&error.state.code()[..2], "22" | "P0") || error.state == SqlState::SyntaxError
 }
 
 async fn disable(engine: &Rc<dyn SubscriberEngine>, worker: &Worker) {

@@ -1,8 +1,8 @@
 //! The initial copy of a subscription's tables.
 //!
-//! A temporary slot on the publisher provides a snapshot and the position at which it was taken.
-//! The tables are copied from that snapshot, and each records the position. The stream, which
-//! starts earlier, then ignores a table's changes before it.
+//! As in PostgreSQL, each table is copied from [a snapshot of its own](crate::copy_snapshot), so
+//! that the publisher's other tables stay unlocked. The table records the snapshot's position. The
+//! stream, which starts earlier, then ignores the table's changes before it.
 //!
 //! Each table is copied in one transaction, which spills like any other large one, unless the
 //! subscription upserts. Release 0.2 also committed a copy into an empty table in parts, so a
@@ -18,11 +18,12 @@ use basalt_exec::SqlRunner;
 use basalt_pgwire::client::CopyEvent;
 use basalt_pgwire::pgoutput::Value;
 use basalt_pgwire::protocol_violation;
-use basalt_routine::{RoutineContext, random_bytes};
+use basalt_routine::RoutineContext;
 use basalt_types::schema::{TableDef, TableRef};
-use basalt_types::{Datum, lsn, quote_identifier};
+use basalt_types::{Datum, quote_identifier};
 use bytes::Bytes;
 
+use crate::copy_snapshot::{self, CopySnapshot};
 use crate::engine::SubscriberEngine;
 use crate::state::Worker;
 use crate::target_table::Target;
@@ -33,6 +34,7 @@ use crate::worker_session::{self, Progress, ensure_transaction, literal, query, 
 const PART_BYTES: usize = 2 << 20;
 /// The least that a row counts toward [`PART_BYTES`].
 const ROW_BYTES_MIN: usize = 128;
+const REFRESH_HINT: &str = "Run ALTER SUBSCRIPTION ... REFRESH PUBLICATION.";
 
 /// Copies the tables of the worker's subscription that have not been copied yet.
 pub fn copy_tables(
@@ -54,10 +56,11 @@ pub fn copy_tables(
         discard_partial_copy(routine_context, table, progress)?;
     }
     let mut upstream = worker_session::connect(engine, routine_context, worker)?;
-    let lsn = open_snapshot(routine_context, &mut upstream)?;
     for table in tables {
         worker.activity.borrow_mut().copied_table = Some(table.id);
         let context = format!("copying table \"{}.{}\"", table.schema, table.name);
+        let snapshot = CopySnapshot::open(routine_context, &mut upstream)?;
+        let lsn = snapshot.lsn;
         let rows = copy_table(routine_context, &mut upstream, &def, table, progress)
             .map_err(|e| within(e, context))?;
         ensure_transaction(routine_context);
@@ -70,6 +73,7 @@ pub fn copy_tables(
         progress.commit(routine_context)?;
         worker.activity.borrow_mut().last_error = None;
         tracing::info!(subscription = def.name, table = quoted_name(table), rows, "table copied");
+        snapshot.close(routine_context, &mut upstream)?;
     }
     worker.activity.borrow_mut().copied_table = None;
     Ok(())
@@ -79,18 +83,6 @@ pub fn copy_tables(
 pub fn within(mut error: SqlError, context: String) -> SqlError {
     let inner = error.fields.context.take();
     error.with_context(inner.map_or(context.clone(), |inner| format!("{inner}\n{context}")))
-}
-
-/// Begins a transaction on the publisher, and returns the position of its snapshot.
-fn open_snapshot(routine_context: &RoutineContext<'_>, upstream: &mut Upstream) -> SqlResult<u64> {
-    let number = u64::from_be_bytes(random_bytes(routine_context.engine));
-    let sql = format!(
-        "CREATE_REPLICATION_SLOT basalt_copy_{number:016x} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT"
-    );
-    routine_context.wait(upstream.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ"))??;
-    let rows = routine_context.wait(upstream.query(&sql))??;
-    let position = rows.first().and_then(|row| row.get(1)?.as_deref());
-    lsn::parse(position.ok_or_else(|| protocol_violation("the new slot has no position"))?)
 }
 
 /// Empties `table`, which has the rows of an interrupted copy of release 0.2.
@@ -126,6 +118,10 @@ fn copy_table(
     table: &TableRef,
     progress: &mut Progress,
 ) -> SqlResult<u64> {
+    // The lock comes first, because the description of an altered table can be inconsistent.
+    copy_snapshot::lock_table(routine_context, upstream, table).map_err(|error| {
+        if error.state == SqlState::UndefinedTable { error.with_hint(REFRESH_HINT) } else { error }
+    })?;
     let source = Source::fetch(routine_context, upstream, def, table)?;
     let names: Vec<&str> = source.columns.iter().map(String::as_str).collect();
     let mut target =
@@ -203,7 +199,7 @@ impl Source {
         }
         let Some((_, columns)) = entries.values().next().cloned() else {
             return Err(SqlError::new(SqlState::UndefinedTable, "the table is not published")
-                .with_hint("Run ALTER SUBSCRIPTION ... REFRESH PUBLICATION."));
+                .with_hint(REFRESH_HINT));
         };
         if entries.values().any(|(_, other)| *other != columns) {
             let message = "cannot use different column lists for a table in different publications";
