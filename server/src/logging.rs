@@ -2,14 +2,18 @@
 //!
 //! Log lines that cannot be written are dropped, because a closed pipe or a full log disk must not
 //! stop the database. The recent lines are also kept for debug bundles, without user data.
+//!
+//! Control characters are escaped in all fields, so that no name or error message can start a line
+//! of the log or drive the terminal that shows it.
 
 use std::fmt::{self, Write as _};
 
 use anyhow::{Context, Result, ensure};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{self, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
@@ -34,7 +38,9 @@ pub fn start(level: &str, format: LogFormat) -> Result<SetLevel> {
         .log_internal_errors(false);
     let subscriber = tracing_subscriber::registry().with(reloadable).with(RecentLog);
     match format {
-        LogFormat::Plain => subscriber.with(output.with_ansi(false)).init(),
+        LogFormat::Plain => {
+            subscriber.with(output.with_ansi(false).fmt_fields(EscapedFields)).init()
+        }
         LogFormat::Json => subscriber.with(output.json()).init(),
     }
     Ok(Box::new(move |level| Ok(handle.reload(filter(level)?)?)))
@@ -43,11 +49,33 @@ pub fn start(level: &str, format: LogFormat) -> Result<SetLevel> {
 /// Starts logging to the file at `path`, appending if it exists. Fails if the file cannot be
 /// opened, or if `level` is neither a log level nor a valid filter.
 pub fn start_in_file(level: &str, path: &std::path::Path) -> Result<()> {
-    let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
+    let builder =
+        tracing_subscriber::fmt().fmt_fields(EscapedFields).with_env_filter(filter(level)?);
     let file = std::fs::File::options().create(true).append(true).open(path);
     let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
     builder.with_writer(file).log_internal_errors(false).with_ansi(false).init();
     Ok(())
+}
+
+/// The default format of fields, with control characters escaped.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'writer>, fields: R) -> fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut EscapingWriter(writer)), fields)
+    }
+}
+
+/// A writer that replaces each control character with an escape sequence such as `\n`.
+struct EscapingWriter<W>(W);
+
+impl<W: fmt::Write> fmt::Write for EscapingWriter<W> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        text.chars().try_for_each(|character| match character.is_control() {
+            true => write!(self.0, "{}", character.escape_default()),
+            false => self.0.write_char(character),
+        })
+    }
 }
 
 /// The modules whose events cannot quote a row or a statement, so that all their fields are kept.
@@ -106,9 +134,10 @@ struct RedactedLine {
 
 impl RedactedLine {
     fn append(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let mut text = EscapingWriter(&mut self.text);
         let _ = match field.name() {
-            "message" => write!(self.text, " {value:?}"),
-            name => write!(self.text, " {name}={value:?}"),
+            "message" => write!(text, " {value:?}"),
+            name => write!(text, " {name}={value:?}"),
         };
     }
 }
@@ -171,6 +200,22 @@ mod tests {
             text.contains("link lost error=\"reset\"\n") && !text.contains("private"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn control_characters_are_escaped_in_every_field() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let output = tracing_subscriber::fmt::layer().with_ansi(false).fmt_fields(EscapedFields);
+        let output = output.with_writer(file.reopen().unwrap());
+        let subscriber = tracing_subscriber::registry().with(RecentLog).with(output);
+        tracing::subscriber::with_default(subscriber, || {
+            let text = "a\nb\u{1b}c\u{9b}";
+            tracing::warn!(target: "basalt_net::clients", error = %text, name = text, "one\ntwo");
+        });
+        let expected = r#"one\ntwo error=a\nb\u{1b}c\u{9b} name="a\nb\u{1b}c\u{9b}""#;
+        for log in [std::fs::read_to_string(file.path()).unwrap(), basalt_net::recent_log::text()] {
+            assert!(log.lines().any(|line| line.ends_with(expected)), "{log}");
+        }
     }
 
     #[test]
