@@ -17,16 +17,17 @@ use basalt_core::backup::tasks::Task;
 use basalt_core::base::{SqlError, SqlResult, SqlState, wire_enum, wire_struct};
 use basalt_net::tls_client::{self, Verification};
 use bytes::Bytes;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::{Client, StatusCode};
 use rustls::RootCertStore;
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use super::age::{HEADER_PREFIX_BYTES, Keys, ObjectKeys};
-use super::store::Store;
+use super::store::{Creation, Store};
+use super::timeouts::{STALL_TIMEOUT, upload_timeout};
 use crate::format_error_chain;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delays before the attempts of a request. After the last one, the command takes over.
 const ATTEMPT_DELAYS_MS: [u64; 3] = [0, 200, 1_000];
 /// The maximum size of an object in bytes, far above what a backup writes.
@@ -62,7 +63,7 @@ fn failed(reason: impl std::fmt::Display) -> SqlError {
 pub fn issue(store: &Store, task: &Task) -> SqlResult<Option<Bytes>> {
     // A task can outlive the attempt that has started it, and must not overwrite a later one's
     // object.
-    if task.needs_conditional_write() && !store.has_conditional_writes {
+    if task.needs_conditional_write() && store.creation != Creation::Atomic {
         return Ok(None);
     }
     let location = match store.directory() {
@@ -183,7 +184,7 @@ fn start() -> anyhow::Result<(Runtime, Client)> {
         // Nothing polls a connection between two requests, so its end would go unnoticed.
         .pool_max_idle_per_host(0)
         .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(REQUEST_TIMEOUT)
+        .tcp_user_timeout(STALL_TIMEOUT)
         .build()?;
     Ok((tokio::runtime::Builder::new_current_thread().enable_all().build()?, client))
 }
@@ -194,14 +195,25 @@ async fn request(
     contents: Option<Bytes>,
 ) -> SqlResult<(StatusCode, Bytes)> {
     let describe = |error: reqwest::Error| failed(format_error_chain(&error.without_url().into()));
-    let request = match contents {
-        Some(body) => client.request(Method::PUT, url).header("if-none-match", "*").body(body),
-        None => client.request(Method::GET, url),
+    let stalled = |_| failed("the store does not respond");
+    let (request, header_timeout) = match contents {
+        Some(body) => {
+            let (mut request, timeout) = (client.put(url), upload_timeout(body.len()));
+            // The signed headers are listed in the URL. They lack this one if the store refuses it.
+            if url.split_once('?').is_some_and(|(_, query)| query.contains("if-none-match")) {
+                request = request.header("if-none-match", "*");
+            }
+            (request.body(body), timeout)
+        }
+        None => (client.get(url), STALL_TIMEOUT),
     };
-    let mut response = request.send().await.map_err(describe)?;
+    let sent = timeout(header_timeout, request.send()).await;
+    let mut response = sent.map_err(stalled)?.map_err(describe)?;
     let expected = response.content_length().unwrap_or(0).min(OBJECT_BYTES_MAX as u64);
     let mut body = Vec::with_capacity(expected as usize);
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) =
+        timeout(STALL_TIMEOUT, response.chunk()).await.map_err(stalled)?.map_err(describe)?
+    {
         if body.len() + chunk.len() > OBJECT_BYTES_MAX {
             return Err(failed("the object is too large"));
         }

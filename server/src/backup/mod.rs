@@ -7,6 +7,7 @@ mod migrate;
 mod report;
 mod session;
 mod store;
+mod timeouts;
 mod worker;
 
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ use crate::shell::{Connection, Target, text_table};
 use age::Keys;
 pub use migrate::run_migrate;
 use session::ClusterSession;
-use store::Store;
+use store::{Creation, Store};
 pub use worker::start_worker;
 
 /// Runs `basalt backup` or one of its subcommands.
@@ -98,9 +99,7 @@ fn create(arguments: &BackupArguments) -> Result<()> {
     let mut session = ClusterSession::open(&arguments.cluster, "basalt backup")?;
     hide_new_files();
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?, keys)?;
-    if store.directory().is_none() {
-        warn_about_overwrites(&mut store)?;
-    }
+    warn_about_overwrites(&mut store)?;
     let backup =
         complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
     drop(session);
@@ -115,18 +114,24 @@ fn hide_new_files() {
     rustix::process::umask(rustix::process::umask(others) | others);
 }
 
-/// Prints a warning if `store` ignores conditional writes. The backup can go on, because the
+/// Prints a warning if `store` lacks conditional writes. The backup can go on, because the
 /// cluster's slot normally keeps two jobs apart too.
 fn warn_about_overwrites(store: &mut Store) -> Result<()> {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     let unique = format!("{}-{}", now.as_nanos(), std::process::id());
-    store.has_conditional_writes = complete(archive::has_conditional_writes(store, &unique))?;
-    if !store.has_conditional_writes {
-        eprintln!(
-            "warning: the store ignores conditional writes (If-None-Match), so two backup commands \
-             that run at once could damage a backup"
-        );
-    }
+    let refuses_overwrite = complete(archive::has_conditional_writes(store, &unique))?;
+    let problem = match store.creation {
+        Creation::Atomic if refuses_overwrite => return Ok(()),
+        Creation::Atomic | Creation::Ignored => {
+            store.creation = Creation::Ignored;
+            "the store ignores conditional writes (If-None-Match)"
+        }
+        Creation::Unsupported if store.directory().is_some() => {
+            "the file system does not support hard links"
+        }
+        Creation::Unsupported => "the store does not support conditional writes (If-None-Match)",
+    };
+    eprintln!("warning: {problem}, so two backup commands that run at once could damage a backup");
     Ok(())
 }
 

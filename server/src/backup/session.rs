@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use basalt_core::backup::environment::{Progress, Session, call, run_blocking};
+use basalt_core::backup::environment::{Progress, Session, run_blocking};
 use basalt_core::backup::protocol::{Description, Request, STATEMENT, decode};
 use basalt_core::backup::tasks::{Outcome, Task, Workers};
 use basalt_core::backup::worker::{delegation, is_declined};
@@ -21,7 +21,7 @@ use super::report::Report;
 use super::store::Store;
 use crate::arguments::SessionArguments;
 use crate::format_error_chain;
-use crate::shell::{Address, Connection, Target};
+use crate::shell::{Address, Connection, Patience, Target};
 
 /// How long an instance may take to respond before the next one is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -94,10 +94,22 @@ impl ClusterSession {
         Ok(self.connection.insert(connection?))
     }
 
+    /// Sends `request` on the main connection, and moves to the next instance if that one fails.
+    fn send(&mut self, request: Bytes, patience: Patience) -> SqlResult<Bytes> {
+        let reply = send(self.connect().map_err(connection_lost)?, request, patience);
+        if reply.as_ref().is_err_and(is_unavailable) {
+            self.connection = None;
+            self.targets.rotate_left(1);
+        }
+        reply
+    }
+
     /// Has an instance run `task`. Returns `None` if `store` cannot give it access.
-    async fn delegate(&mut self, store: &Store, task: &Task) -> SqlResult<Option<Outcome>> {
+    fn delegate(&mut self, store: &Store, task: &Task) -> SqlResult<Option<Outcome>> {
         let Some(grant) = grant::issue(store, task)? else { return Ok(None) };
-        let outcome: Outcome = call(self, &delegation(task, grant)).await?;
+        // On a slow link to the store, the task and those queued before it can take many minutes.
+        let request = delegation(task, grant).encode();
+        let outcome: Outcome = self.send(request, Patience::WhileActive).and_then(decode)?;
         // On the instance's machine, the same path or host name can lead to another store.
         if outcome.created_bytes.is_some() && store.size_of(&task.object)? != outcome.created_bytes
         {
@@ -146,13 +158,15 @@ fn redirect(target: &Target, address: &str) -> Option<Target> {
 /// network, an advertised address can lead to any server.
 fn connect_to_member(target: Target, expected: &Description) -> Result<Connection> {
     let mut connection = Connection::open(target)?;
-    let found: Description = send(&mut connection, Request::Describe.encode()).and_then(decode)?;
+    let found: Description =
+        send(&mut connection, Request::Describe.encode(), Patience::Once).and_then(decode)?;
     ensure!(found.cluster == expected.cluster, "the address belongs to another cluster");
     Ok(connection)
 }
 
-fn send(connection: &mut Connection, request: Bytes) -> SqlResult<Bytes> {
-    let reply = connection.call(STATEMENT, request, RESPONSE_TIMEOUT).map_err(connection_lost)?;
+fn send(connection: &mut Connection, request: Bytes, patience: Patience) -> SqlResult<Bytes> {
+    let reply = connection.call(STATEMENT, request, RESPONSE_TIMEOUT, patience);
+    let reply = reply.map_err(connection_lost)?;
     match &reply.error {
         Some(error) => Err(SqlError::from(error)),
         None => Ok(reply.rows().flatten().flatten().next().cloned().unwrap_or_default()),
@@ -170,19 +184,14 @@ fn is_unavailable(error: &SqlError) -> bool {
 
 impl Session for ClusterSession {
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
-        let reply = send(self.connect().map_err(connection_lost)?, request);
-        if reply.as_ref().is_err_and(is_unavailable) {
-            self.connection = None;
-            self.targets.rotate_left(1);
-        }
-        reply
+        self.send(request, Patience::Once)
     }
 
     async fn execute_at(&mut self, address: &str, request: Bytes) -> SqlResult<Bytes> {
         let Some(mut connection) = self.take_direct(address).await else {
             return self.execute(request).await;
         };
-        let reply = send(&mut connection, request);
+        let reply = send(&mut connection, request, Patience::Once);
         if !reply.as_ref().is_err_and(is_unavailable) {
             lock(&self.shared).idle.entry(address.to_owned()).or_default().push(connection);
         }
@@ -210,7 +219,7 @@ impl Workers<Store> for ClusterSession {
         let address = task.place.address();
         let declined = lock(&self.shared).declined.get(address).copied();
         if self.delegates && declined.is_none_or(|at| at.elapsed() >= DIRECT_RETRY_INTERVAL) {
-            match self.delegate(store, &task).await {
+            match self.delegate(store, &task) {
                 Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {}
                 Err(error) if is_declined(&error) => {

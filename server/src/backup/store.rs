@@ -16,11 +16,17 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::signer::{HeaderName, HeaderValue, Method, SignedUrlOptions, Signer};
-use object_store::{Error, GetResultPayload, ListResult, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{
+    ClientConfigKey, Error, GetResultPayload, ListResult, ObjectStoreExt, PutMode, RetryConfig,
+    RetryError,
+};
+use reqwest::StatusCode;
 use rustix::fs::{Advice, fadvise};
+use rustix::io::Errno;
 use tokio::runtime::Runtime;
 
 use super::age::Keys;
+use super::timeouts::{STALL_TIMEOUT, upload_timeout};
 
 /// How long one request to S3 is repeated before the job sees an error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,16 +37,29 @@ const URL_LIFETIME: Duration = Duration::from_secs(15 * 60);
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn object_store::ObjectStore>,
+    /// The same store, through a client without a timeout for reads.
+    uploads: Arc<dyn object_store::ObjectStore>,
     /// The folder of the backups within `objects`.
     prefix: Path,
     /// The absolute path of the directory of the backups, or `None` for S3.
     directory: Option<PathBuf>,
     /// The signer of URLs, unless this is a directory or a URL would not suffice for a request.
     signer: Option<Arc<dyn Signer>>,
-    /// Whether the store is assumed to refuse the creation of an object that exists.
-    pub has_conditional_writes: bool,
+    pub creation: Creation,
     runtime: Arc<Runtime>,
     pub keys: Arc<Keys>,
+}
+
+/// A store's support for creating an object only if it does not exist. S3 needs the header
+/// `If-None-Match` for that, and a directory needs hard links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Creation {
+    /// The store refuses to replace an object. This is assumed until it turns out otherwise.
+    Atomic,
+    /// The store accepts the condition, but replaces the object anyway.
+    Ignored,
+    /// The store fails such a request, so the name is checked before an unconditional write.
+    Unsupported,
 }
 
 /// Returns the directory that `location` names, or `None` if it is a URL of another kind.
@@ -73,12 +92,14 @@ impl Store {
             let files = LocalFileSystem::new_with_prefix(path)?
                 .with_fsync(true)
                 .with_automatic_cleanup(true);
+            let files = Arc::new(files);
             return Ok(Store {
-                objects: Arc::new(files),
+                objects: files.clone(),
+                uploads: files,
                 prefix: Path::default(),
                 directory: Some(std::fs::canonicalize(path)?),
                 signer: None,
-                has_conditional_writes: true,
+                creation: Creation::Atomic,
                 runtime,
                 keys,
             });
@@ -113,12 +134,21 @@ impl Store {
         let skips_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
         let can_sign = builder.get_config_value(&encryption).is_none()
             && skips_signature.is_none_or(|value| value == "false");
-        let s3 = Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?);
+        // The builder cannot remove the default timeout of a whole request, only replace it.
+        let builder = builder
+            .with_bucket_name(bucket)
+            .with_retry(retry)
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "24h");
+        let read_timeout = AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout);
+        let stall_timeout = format!("{}s", STALL_TIMEOUT.as_secs());
+        let s3 = Arc::new(builder.clone().with_config(read_timeout, stall_timeout).build()?);
+        let uploads = Arc::new(builder.with_credentials(s3.credentials().clone()).build()?);
         let signer: Arc<dyn Signer> = s3.clone();
         Ok(Store {
             objects: s3,
+            uploads,
             signer: can_sign.then_some(signer),
-            has_conditional_writes: true,
+            creation: Creation::Atomic,
             prefix: Path::parse(prefix)?,
             directory: None,
             runtime,
@@ -134,13 +164,12 @@ impl Store {
     /// Returns a URL that allows exactly the request that `task` makes, or `None` if there is none.
     pub fn presign(&self, task: &Task) -> SqlResult<Option<String>> {
         let Some(signer) = &self.signer else { return Ok(None) };
-        let (path, mut method, mut options) =
-            (self.path(&task.object), Method::GET, SignedUrlOptions::new());
-        if task.is_write() {
+        let (path, mut options) = (self.path(&task.object), SignedUrlOptions::new());
+        let method = if task.is_write() { Method::PUT } else { Method::GET };
+        if task.is_write() && self.creation != Creation::Unsupported {
             // With this header in its signature, the URL cannot replace an object.
             let name = HeaderName::from_static("if-none-match");
             options = options.with_signed_header(name, HeaderValue::from_static("*"));
-            method = Method::PUT;
         }
         let signing = signer.signed_url_opts(method, &path, URL_LIFETIME, &options);
         Ok(Some(self.runtime.block_on(signing).map_err(failed)?.to_string()))
@@ -163,6 +192,19 @@ impl Store {
 
     fn path(&self, name: &str) -> Path {
         Path::from_iter(self.prefix.parts().chain(Path::from(name).parts()))
+    }
+
+    fn put(&self, name: &str, contents: Bytes, mode: PutMode) -> object_store::Result<()> {
+        let (path, timeout) = (self.path(name), upload_timeout(contents.len()));
+        let put = self.uploads.put_opts(&path, contents.into(), mode.into());
+        self.runtime.block_on(async {
+            // A write to a directory cannot be canceled.
+            if self.directory.is_some() {
+                return put.await.map(drop);
+            }
+            let timed_out = |_| Error::Generic { store: "S3", source: "upload timed out".into() };
+            tokio::time::timeout(timeout, put).await.map_err(timed_out)?.map(drop)
+        })
     }
 
     /// Removes the durable object `name` from the kernel's page cache, where a backup would
@@ -204,17 +246,36 @@ fn failed(error: Error) -> SqlError {
     SqlError::new(SqlState::IoError, crate::format_error_chain(&error.into()))
 }
 
+/// Returns whether `error` shows that a store cannot create an object conditionally.
+fn lacks_conditional_writes(error: &Error) -> bool {
+    let error: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(error), |error| error.source()).any(|cause| {
+        let status = cause.downcast_ref::<RetryError>().and_then(RetryError::status);
+        let errno = cause.downcast_ref::<std::io::Error>().and_then(Errno::from_io_error);
+        // File systems differ in the error that link(2) returns.
+        status == Some(StatusCode::NOT_IMPLEMENTED)
+            || matches!(errno, Some(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS))
+    })
+}
+
 impl Objects for Store {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
-        let path = self.path(name);
-        match self.runtime.block_on(self.objects.put_opts(
-            &path,
-            contents.into(),
-            PutMode::Create.into(),
-        )) {
-            Err(Error::AlreadyExists { .. }) => Ok(false),
-            created => created.map(|_| true).map_err(failed).inspect(|_| self.evict(name)),
+        if self.creation != Creation::Unsupported {
+            match self.put(name, contents.clone(), PutMode::Create) {
+                Err(Error::AlreadyExists { .. }) => return Ok(false),
+                Err(error) if lacks_conditional_writes(&error) => {}
+                created => {
+                    return created.map(|()| true).map_err(failed).inspect(|_| self.evict(name));
+                }
+            }
         }
+        if self.size_of(name)?.is_some() {
+            return Ok(false);
+        }
+        self.put(name, contents, PutMode::Overwrite).map_err(failed)?;
+        self.creation = Creation::Unsupported;
+        self.evict(name);
+        Ok(true)
     }
 
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {

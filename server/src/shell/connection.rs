@@ -32,6 +32,14 @@ impl std::fmt::Display for PasswordRequired {
     }
 }
 
+/// The number of timeouts for which [`Connection::call`] waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patience {
+    Once,
+    /// Any number, for a statement that has timeouts of its own.
+    WhileActive,
+}
+
 /// An authenticated session.
 pub struct Connection {
     target: Target,
@@ -130,8 +138,15 @@ impl Connection {
 
     /// Runs `sql` with one parameter, which like the result is in binary format. SQL errors are
     /// part of the reply; `Err` means that the connection is lost or that `timeout` has expired.
-    pub fn call(&mut self, sql: &str, parameter: Bytes, timeout: Duration) -> Result<Reply> {
-        let (mut out, start) = (BytesMut::new(), Instant::now());
+    /// With `Patience::WhileActive`, it starts again if the server is still running the statement.
+    pub fn call(
+        &mut self,
+        sql: &str,
+        parameter: Bytes,
+        timeout: Duration,
+        patience: Patience,
+    ) -> Result<Reply> {
+        let (mut out, mut start) = (BytesMut::new(), Instant::now());
         let (parameters, parameter_format, result_format) =
             (vec![Some(parameter)], Format::Binary, Format::Binary);
         client::parse(&mut out, "", sql, &[]);
@@ -148,8 +163,24 @@ impl Connection {
                 Some(ClientEvent::Closed(error)) => return Err(to_error(&error)),
                 Some(ClientEvent::Ready) | None => self.receive()?,
             }
-            ensure!(start.elapsed() < timeout, "the server does not respond");
+            if start.elapsed() >= timeout {
+                let is_active = patience == Patience::WhileActive && self.is_active(timeout);
+                ensure!(is_active, "the server does not respond");
+                start = Instant::now();
+            }
         }
+    }
+
+    /// Returns whether a second connection finds, within `timeout`, that this session is running a
+    /// statement.
+    fn is_active(&self, timeout: Duration) -> bool {
+        let sql = "SELECT FROM pg_catalog.pg_stat_activity \
+                   WHERE pid = $1::int4 AND pid <> pg_catalog.pg_backend_pid() AND state = 'active'";
+        let Some(key) = self.client.cancel_key() else { return false };
+        let pid = Bytes::copy_from_slice(&key.pid.to_be_bytes());
+        let reply = Connection::open(self.target.clone())
+            .and_then(|mut other| other.call(sql, pid, timeout, Patience::Once));
+        reply.is_ok_and(|reply| reply.rows().next().is_some())
     }
 
     fn copy_in(&mut self, source: &mut CopySource<'_>) -> Result<()> {

@@ -35,7 +35,7 @@ use sqlparser::tokenizer::{Token, Tokenizer};
 use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
 use crate::{format_error_chain, print_stderr, print_stdout, write_stdout};
 use connection::PasswordRequired;
-pub use connection::{Connection, random_token};
+pub use connection::{Connection, Patience, random_token};
 pub use connection_settings::{Address, SslMode, Target};
 use format::Format;
 pub use format::text_table;
