@@ -30,8 +30,8 @@ func (e *unknownOutcomeError) Error() string {
 
 func (e *unknownOutcomeError) Unwrap() []error { return []error{ErrOutcomeUnknown, e.cause} }
 
-// SafeToRetry overrides the answer that [pgconn.SafeToRetry] would find in the cause. pgx reports a
-// simple query whose response was lost as safe to retry.
+// SafeToRetry overrides the answer that [pgconn.SafeToRetry] would find in the cause, which may
+// concern a later request than the one whose response was lost.
 func (e *unknownOutcomeError) SafeToRetry() bool { return false }
 
 // A verdict is the kind of a failure, which determines whether the work is tried again.

@@ -87,6 +87,8 @@ func (p *Pool) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
 // SendBatch sends a batch to the owner of the first key in it. The batch is not split, because it
 // is one transaction, so it is fastest if its keys have the same owner. It is retried only until it
 // has been sent; use [Pool.RunTx] to retry conflicts. The results must be closed.
+//
+// After [pgx.Batch.BeginTx], the connection stays in use until the transaction of the results ends.
 func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	b := &batchResults{session: &session{pool: p}}
 	var err error
@@ -99,7 +101,10 @@ func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
 	})
 	if err != nil {
 		b.session.release()
-		return failedBatch{err}
+		return pgx.FailedBatchResults(batch, err)
+	}
+	if inner := b.results.Tx(); inner != nil {
+		b.tx = &tx{session: b.session, ctx: ctx, inner: inner, batch: b}
 	}
 	return b
 }
@@ -107,11 +112,13 @@ func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
 // copyOf returns a copy of a batch. pgx stores the prepared statements of a connection in a batch
 // that it sends, which then fails on any other connection.
 func copyOf(batch *pgx.Batch) *pgx.Batch {
-	copied := &pgx.Batch{}
+	// The struct also has the options of [pgx.Batch.BeginTx].
+	copied := *batch
+	copied.QueuedQueries = nil
 	for _, query := range batch.QueuedQueries {
 		copied.Queue(query.SQL, query.Arguments...).Fn = query.Fn
 	}
-	return copied
+	return &copied
 }
 
 func statementsOf(batch *pgx.Batch) []statement {

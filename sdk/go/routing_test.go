@@ -263,6 +263,49 @@ func TestRowsBehaveAsInPgx(t *testing.T) {
 	check(t, pool.Ping(ctx))
 }
 
+func TestBatchBeginsTransaction(t *testing.T) {
+	pool, _ := connect(t)
+	createTable(t, pool, counters)
+	begin := func(options pgx.TxOptions) *pgx.Batch {
+		batch := &pgx.Batch{}
+		batch.BeginTx(options)
+		batch.Queue("DELETE FROM t WHERE id = $1", 1)
+		return batch
+	}
+	count := "SELECT count(*) FROM t WHERE id IN (1, 2)"
+
+	results := pool.SendBatch(ctx, begin(pgx.TxOptions{}))
+	check(t, results.Tx().Rollback(ctx))
+	check(t, results.Close())
+	expectValue(t, pool, 2, count)
+
+	results = pool.SendBatch(ctx, begin(pgx.TxOptions{BeginQuery: "BEGIN NOTHING"}))
+	expectCode(t, results.Close(), "42601")
+	if err := results.Tx().Commit(ctx); err != pgx.ErrTxClosed {
+		t.Error(err)
+	}
+
+	results = pool.SendBatch(ctx, begin(pgx.TxOptions{}))
+	check(t, results.Close())
+	tx := results.Tx()
+	check(t, errorOf(tx.Exec(ctx, "DELETE FROM t WHERE id = 2")))
+	if tx.SendBatch(ctx, begin(pgx.TxOptions{})).Close() == nil {
+		t.Error("a batch has begun a transaction within another")
+	}
+	check(t, tx.Commit(ctx))
+	expectValue(t, pool, 0, count)
+
+	results = pool.SendBatch(ctx, &pgx.Batch{})
+	if check(t, results.Close()); results.Tx() != nil {
+		t.Error("a plain batch has a transaction")
+	}
+	// Closing waits for every connection, so none has been kept.
+	pool.Close()
+	if err := pool.SendBatch(ctx, begin(pgx.TxOptions{})).Tx().Commit(ctx); err != pgx.ErrTxClosed {
+		t.Error(err)
+	}
+}
+
 func expectCode(t *testing.T, err error, code string) {
 	t.Helper()
 	var pgErr *pgconn.PgError

@@ -101,6 +101,7 @@ func (failedRows) CommandTag() pgconn.CommandTag                { return pgconn.
 func (failedRows) FieldDescriptions() []pgconn.FieldDescription { return nil }
 func (failedRows) RawValues() [][]byte                          { return nil }
 func (failedRows) Conn() *pgx.Conn                              { return nil }
+func (failedRows) TypeMap() *pgtype.Map                         { return nil }
 func (r failedRows) Err() error                                 { return r.err }
 func (r failedRows) Scan(...any) error                          { return r.err }
 func (r failedRows) Values() ([]any, error)                     { return nil, r.err }
@@ -112,6 +113,8 @@ type batchResults struct {
 	session *session
 	effects effects
 	err     error
+	// tx is the transaction that the batch begins, if any. It keeps the session after Close.
+	tx *tx
 }
 
 var errBatchClosed = errors.New("batch already closed")
@@ -145,18 +148,26 @@ func (b *batchResults) Close() error {
 	if s := b.session; s != nil {
 		b.session = nil
 		// A callback of the batch may panic.
-		defer s.release()
+		defer b.release(s)
 		_, b.err = s.classify(b.results.Close(), b.effects)
 	}
 	return b.err
 }
 
-// failedBatch is the result of a batch that has failed before its first result.
-type failedBatch struct {
-	err error
+// release releases the batch's session s, unless its transaction is open and so still needs it.
+func (b *batchResults) release(s *session) {
+	if b.tx != nil {
+		if !s.conn.IsClosed() && s.conn.PgConn().TxStatus() != 'I' {
+			return
+		}
+		b.tx.err = pgx.ErrTxClosed
+	}
+	s.release()
 }
 
-func (b failedBatch) Exec() (pgconn.CommandTag, error) { return pgconn.CommandTag{}, b.err }
-func (b failedBatch) Query() (pgx.Rows, error)         { return failedRows(b), b.err }
-func (b failedBatch) QueryRow() pgx.Row                { return failedRows(b) }
-func (b failedBatch) Close() error                     { return b.err }
+func (b *batchResults) Tx() pgx.Tx {
+	if b.tx == nil {
+		return nil
+	}
+	return b.tx
+}

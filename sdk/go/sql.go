@@ -207,8 +207,14 @@ type sqlRows struct {
 	effects effects
 }
 
-func (r *sqlRows) Next(dest []driver.Value) error {
-	err := r.Rows.Next(dest)
+func (r *sqlRows) Next(dest []driver.Value) error { return r.classify(r.Rows.Next(dest)) }
+
+// NextRow is called instead of Next by Go 1.27 and later. Only there does stdlib have the method.
+func (r *sqlRows) NextRow() error {
+	return r.classify(any(r.Rows).(interface{ NextRow() error }).NextRow())
+}
+
+func (r *sqlRows) classify(err error) error {
 	if err != io.EOF {
 		_, err = r.session.classify(err, r.effects)
 	}

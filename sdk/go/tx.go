@@ -79,6 +79,8 @@ type tx struct {
 	ctx context.Context
 	// inner is the transaction of pgx, once it has started.
 	inner pgx.Tx
+	// batch has the results of the batch that has begun the transaction, if one has.
+	batch *batchResults
 	// err is the error of all further statements, if the transaction has ended or cannot start.
 	err error
 
@@ -121,6 +123,10 @@ func (t *tx) start(ctx context.Context, next ...statement) error {
 
 // end commits or rolls back the transaction.
 func (t *tx) end(ctx context.Context, shouldCommit bool) error {
+	if t.batch != nil {
+		// A deferred Rollback can precede Close, which needs the session. Close keeps its error.
+		_ = t.batch.Close()
+	}
 	s, startErr := t.session, t.err
 	if startErr == pgx.ErrTxClosed {
 		return startErr
@@ -197,7 +203,7 @@ func (t *tx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
 
 func (t *tx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	if err := t.start(ctx, statementsOf(batch)...); err != nil {
-		return failedBatch{err}
+		return pgx.FailedBatchResults(batch, err)
 	}
 	return t.inner.SendBatch(ctx, copyOf(batch))
 }

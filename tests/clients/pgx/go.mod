@@ -2,4 +2,4 @@ module pgxclient
 
 go 1.25.0
 
-require github.com/jackc/pgx/v5 v5.9.2
+require github.com/jackc/pgx/v5 v5.14.1
