@@ -14,7 +14,7 @@
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <maven.compiler.release>17</maven.compiler.release>
-    <pgjdbc.version>42.7.4</pgjdbc.version>
+    <pgjdbc.version>42.7.15</pgjdbc.version>
     <hikaricp.version>5.1.0</hikaricp.version>
     <junit.version>4.13.2</junit.version>
     <surefire.version>3.2.5</surefire.version>
