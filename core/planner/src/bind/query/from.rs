@@ -512,7 +512,6 @@ impl Binder<'_> {
             conditions,
             columns,
             locking,
-            is_unvalidated: false,
             choice,
         });
         Ok((if lists_sequences { self.with_last_values(scan)? } else { scan }, scope))
