@@ -283,9 +283,7 @@ fn left(args: &[Datum]) -> SqlResult<Datum> {
 fn right(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
     let total = s.chars().count();
-    // The smallest integer cannot be negated, and PostgreSQL returns the whole string for it.
-    let count = integer(args, 1)?;
-    let retained = if count == i64::from(i32::MIN) { total } else { retained_length(s, count) };
+    let retained = retained_length(s, integer(args, 1)?);
     let part: String = s.chars().skip(total - retained).charging(4).collect();
     Ok(Datum::text(part))
 }
