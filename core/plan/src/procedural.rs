@@ -23,6 +23,7 @@
 use std::sync::Arc;
 
 use basalt_base::TableId;
+use basalt_catalog::access::Required;
 use basalt_expr::Expr;
 use basalt_types::composite::CompositeType;
 use basalt_types::schema::{TableDef, TableRef};
@@ -115,6 +116,9 @@ pub struct BoundTrigger {
     pub def: Arc<TriggerDef>,
     /// The `WHEN` condition, over all columns of the old row followed by those of the new one.
     pub condition: Option<Expr>,
+    /// The privileges on the functions that `condition` calls. As in PostgreSQL, only a statement
+    /// that evaluates the condition needs them.
+    pub required: Vec<Required>,
 }
 
 /// An insert, update or delete of one row. The rows include hidden columns.

@@ -23,7 +23,7 @@ use basalt_expr::index_expression::is_computable;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::procedural::{ChangedTable, RowChange};
+use basalt_plan::procedural::{BoundTrigger, ChangedTable, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::CopyEvents;
 use basalt_session::{Call, Tag, runner};
@@ -605,6 +605,11 @@ impl ProceduralRunner for Callbacks<'_, '_> {
 
     fn flush_or_postpone(&self) -> SqlResult<bool> {
         self.routine_context.borrow_mut().write_or_postpone(self.prepared)
+    }
+
+    fn check_condition(&self, trigger: &BoundTrigger) -> SqlResult<()> {
+        let RoutineContext { engine, context, .. } = &**self.routine_context.borrow();
+        engine.ring_for(context)?.catalog.check_statement(context.user, &trigger.required)
     }
 
     fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {

@@ -8,7 +8,9 @@ use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_expr::EvalContext;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
 use basalt_plan::logical::LockedTable;
-use basalt_plan::procedural::{ChangedTable, ConflictTarget, ProceduralPlan, RowChange, Step};
+use basalt_plan::procedural::{
+    BoundTrigger, ChangedTable, ConflictTarget, ProceduralPlan, RowChange, Step,
+};
 use basalt_plan::{Plan, Prepared, TableAccess};
 use basalt_types::Datum;
 use basalt_types::composite::CompositeType;
@@ -160,6 +162,10 @@ pub trait ProceduralRunner {
     /// unique keys. The changes that cannot be written yet are [postponed](PostponedChanges), and
     /// stay pending. Returns whether there are any.
     fn flush_or_postpone(&self) -> SqlResult<bool>;
+
+    /// Fails with `42501` unless the current user may call the functions in the `WHEN` condition of
+    /// `trigger`.
+    fn check_condition(&self, trigger: &BoundTrigger) -> SqlResult<()>;
 
     /// Calls a trigger's function. Returns the visible columns of its result, or `None` for NULL.
     fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>>;

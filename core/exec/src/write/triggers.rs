@@ -443,6 +443,9 @@ impl Group {
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
         let Some(condition) = &trigger.condition else { return Ok(true) };
+        if !trigger.required.is_empty() {
+            context.sql_runner()?.check_condition(trigger)?;
+        }
         let nulls = vec![Datum::Null; self.table.table.columns.len()];
         let both: Row = [old.unwrap_or(&nulls), new.unwrap_or(&nulls)].concat();
         condition.eval_condition(&both, &context.eval)

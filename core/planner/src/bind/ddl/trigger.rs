@@ -83,7 +83,7 @@ impl DdlBinder<'_, '_> {
             let mut binder = self.resolver();
             let tree = DdlBinder(&mut binder).resolve_when(table, expr)?;
             self.adopt_requirements(&mut binder);
-            check_condition(&def, table, &self.stored_condition(table, &tree)?)?;
+            check_condition(&def, table, &self.stored_condition(table, &tree)?.0)?;
             binder.check_object_literals(StoredAs::Tree)?;
             def.condition = Some(TriggerCondition { tree });
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::{Required, Requirement};
 use basalt_expr::Expr;
 use basalt_plan::exclusion::ExclusionPlan;
 use basalt_plan::foreign_key::FkAction;
@@ -17,16 +18,21 @@ use super::{DmlKind, target_scope};
 use crate::bind::{Binder, ExprBinder, Scope};
 
 impl Binder<'_> {
-    /// Binds the stored `WHEN` condition `tree`, without any effect on this binder.
+    /// Binds the stored `WHEN` condition `tree`, without any effect on this binder. Also returns
+    /// the privileges that its function calls need.
     pub(in crate::bind) fn stored_condition(
         &self,
         table: &TableRef,
         tree: &StoredTree,
-    ) -> SqlResult<Expr> {
+    ) -> SqlResult<(Expr, Vec<Required>)> {
         let condition = self.current_expr(tree)?;
-        Binder::new(self.context, self.source, Vec::new())
+        let mut binder = Binder::new(self.context, self.source, Vec::new());
+        let bound = binder
             .with_resolved_names(|binder| binder.trigger_condition(table, &condition))
-            .map_err(super::without_position)
+            .map_err(super::without_position)?;
+        let mut required = std::mem::take(&mut binder.access.relations.required);
+        required.retain(|required| matches!(required.requirement, Requirement::Execute(_)));
+        Ok((bound, required))
     }
 
     /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
@@ -104,11 +110,13 @@ impl Binder<'_> {
     }
 
     fn bound_trigger(&self, table: &TableRef, def: &TriggerDef) -> SqlResult<BoundTrigger> {
-        let condition = def
-            .condition
-            .as_ref()
-            .map(|when| self.stored_condition(table, &when.tree).map(Expr::fold));
-        Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })
+        let bound = def.condition.as_ref().map(|when| self.stored_condition(table, &when.tree));
+        let (condition, required) = bound.transpose()?.unzip();
+        Ok(BoundTrigger {
+            def: Arc::new(def.clone()),
+            condition: condition.map(Expr::fold),
+            required: required.unwrap_or_default(),
+        })
     }
 }
 
