@@ -14,6 +14,8 @@ use basalt_catalog::ddl::{BackfillSpec, SchemaOp};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind, ViolationQueries};
 use basalt_exec::global_index::IndexTable;
+use basalt_exec::time_slice::SLICE_ROWS;
+use basalt_exec::write::row_sorter::RowSorter;
 use basalt_exec::write::table_rewrite::{SequenceColumn, TableRewrite};
 use basalt_exec::write::write_sorter::WriteSorter;
 use basalt_exec::{CteRows, ExecContext, KeyRange, Memory, ScanSource, Slice, VirtualRows};
@@ -82,6 +84,7 @@ pub async fn run(
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().env.now.wall.since_2000();
     let mut bucket_rows: Vec<u64> = Vec::new();
+    let (is_ordered, mut filler) = (rewrite.depends_on_order(), Filler::new(owners));
     let convert = async |rows: &[Bytes]| {
         let writes = convert_page(owners.instance, call, time, &mut rewrite, rows).await?;
         for write in writes.iter() {
@@ -91,9 +94,14 @@ pub async fn run(
             }
             bucket_rows[at] += 1;
         }
-        Ok(writes)
+        filler.add(writes).await
     };
-    fill_from(owners, old, access, convert).await?;
+    if is_ordered {
+        Box::pin(for_each_page_by_key(owners, call, time, old, access, convert)).await?;
+    } else {
+        for_each_page(owners, old, access, convert).await?;
+    }
+    filler.flush().await?;
     let usage = BucketUsage::of(bucket_rows.into_iter().filter(|rows| *rows > 0));
     let warning = skew_warning(old, &spec.table, usage);
     Ok(Backfilled { sequences: rewrite.sequence_columns, warning })
@@ -107,7 +115,23 @@ pub async fn fill_from(
     access: RowAccess,
     mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<WriteBlock>,
 ) -> SqlResult<()> {
-    let (memory, bytes_max) = {
+    let mut filler = Filler::new(owners);
+    let store = async |rows: &[Bytes]| filler.add(convert(rows).await?).await;
+    for_each_page(owners, table, access, store).await?;
+    filler.flush().await
+}
+
+/// The buffer in which rows for private storage are collected and sorted.
+struct Filler<'a> {
+    owners: Owners<'a>,
+    sorter: WriteSorter,
+    memory: Memory,
+    /// The memory in bytes at which the buffer is flushed.
+    bytes_max: usize,
+}
+
+impl<'a> Filler<'a> {
+    fn new(owners: Owners<'a>) -> Filler<'a> {
         let state = owners.instance.borrow();
         // Each batch after the first rebuilds most leaves, so the batches are as large as possible.
         // Half of the free memory is left for other sessions and for the log.
@@ -115,21 +139,53 @@ pub async fn fill_from(
             state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Delete),
         );
         let usable = state.env.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
-        (state.env.statement_memory(&state.memory.budgets.instance), usable / 2)
-    };
-    let mut sorter = WriteSorter::default();
-    let store = async |rows: &[Bytes]| {
-        let block = convert(rows).await?;
+        let memory = state.env.statement_memory(&state.memory.budgets.instance);
+        Filler { owners, sorter: WriteSorter::default(), memory, bytes_max: usable / 2 }
+    }
+
+    async fn add(&mut self, block: WriteBlock) -> SqlResult<()> {
         for write in block.iter() {
-            sorter.push(&write);
+            self.sorter.push(&write);
         }
-        if memory.reserve(sorter_memory(block.size())).is_err() || memory.used() >= bytes_max {
-            fill_sorted(owners, std::mem::take(&mut sorter), &memory).await?;
+        let is_reserved = self.memory.reserve(sorter_memory(block.size())).is_ok();
+        if !is_reserved || self.memory.used() >= self.bytes_max {
+            self.flush().await?;
         }
         Ok(())
+    }
+
+    async fn flush(&mut self) -> SqlResult<()> {
+        fill_sorted(self.owners, std::mem::take(&mut self.sorter), &self.memory).await
+    }
+}
+
+/// Like [`for_each_page`], but in the order of the [stored key](RowSorter). The sort uses the memory
+/// of `call`, whose statement began at `time`.
+async fn for_each_page_by_key(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    time: i64,
+    table: &TableDef,
+    access: RowAccess,
+    mut visit: impl AsyncFnMut(&[Bytes]) -> SqlResult<()>,
+) -> SqlResult<()> {
+    let (instance, mut sorter) = (owners.instance, RowSorter::new(table));
+    let memory = &instance.borrow().env.statement_memory(&call.context.memory);
+    let step = ExecutionStep { instance, call, time, memory };
+    let add = async |rows: &[Bytes]| {
+        step.run(&Slice::new(SLICE_ROWS), |context| sorter.add(rows, context)).await
     };
-    for_each_page(owners, table, access, store).await?;
-    fill_sorted(owners, sorter, &memory).await
+    for_each_page(owners, table, access, add).await?;
+    loop {
+        wait::next_turn(instance).await;
+        call.interrupt.check()?;
+        let rows = step.run(&Slice::new(SLICE_ROWS), |context| sorter.next_page(context)).await?;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        wait::next_turn(instance).await;
+        visit(&rows).await?;
+    }
 }
 
 /// Calls `visit` with the encoded rows of each page of `table`, in separate turns.
@@ -327,22 +383,46 @@ async fn convert_rows(
     rewrite: &mut TableRewrite,
     rows: &[Bytes],
 ) -> SqlResult<WriteBlock> {
-    let Call { prepared, params, context, interrupt, .. } = *call;
-    let (ring, memory) = {
-        let state = instance.borrow();
-        state.env.charge_rows(rows.len());
-        (state.replicas.shared_ring_for(context)?, &state.env.statement_memory(&context.memory))
+    instance.borrow().env.charge_rows(rows.len());
+    let memory = &instance.borrow().env.statement_memory(&call.context.memory);
+    let convert = |context: &ExecContext<'_>| {
+        let mut writes = BlockBuilder::with_capacity(rows.iter().map(Bytes::len).sum());
+        for row in rows {
+            rewrite.convert(row, context, &mut writes)?;
+        }
+        Ok(writes.finish())
     };
-    let side_effects = &SideEffects::default();
-    let statement = Statement { prepared, params, context, side_effects, receipt: None };
-    let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
-    let slice = &Slice::unlimited();
-    let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
-    let calls = CallContext::new(CallMode::Pure(instance), statement);
-    let writes =
-        FiberConfig { instance, interrupt, budget: &context.memory, hooks: None }.run(|_| {
+    ExecutionStep { instance, call, time, memory }.run(&Slice::unlimited(), convert).await
+}
+
+/// The environment in which a schema change runs code of the executor that reads no table.
+struct ExecutionStep<'a> {
+    instance: &'a InstanceHandle,
+    call: &'a Call<'a>,
+    /// The start of the statement, in microseconds since 2000-01-01 UTC.
+    time: i64,
+    memory: &'a Memory,
+}
+
+impl ExecutionStep<'_> {
+    /// Runs `body` on a fiber, which yields whenever `slice` is used up.
+    async fn run<T>(
+        &self,
+        slice: &Slice,
+        body: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let ExecutionStep { instance, call, time, memory } = *self;
+        let Call { prepared, params, context, interrupt, .. } = *call;
+        let ring = instance.borrow().replicas.shared_ring_for(context)?;
+        let side_effects = &SideEffects::default();
+        let statement = Statement { prepared, params, context, side_effects, receipt: None };
+        let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
+        let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
+        let calls = CallContext::new(CallMode::Pure(instance), statement);
+        let fiber = FiberConfig { instance, interrupt, budget: &context.memory, hooks: None };
+        let output = fiber.run(|_| {
             calls.evaluate(time, slice, |eval| {
-                let context = ExecContext {
+                body(&ExecContext {
                     reader,
                     eval,
                     memory,
@@ -353,19 +433,15 @@ async fn convert_rows(
                     kept_tables: None,
                     interleaving: None,
                     procedural: None,
-                };
-                let mut writes = BlockBuilder::with_capacity(rows.iter().map(Bytes::len).sum());
-                for row in rows {
-                    rewrite.convert(row, &context, &mut writes)?;
-                }
-                SqlResult::Ok(writes.finish())
+                })
             })
         });
-    let writes = writes.await?;
-    if calls.was_stopped.get() {
-        return Err(SqlError::unsupported("a function with side effects in a table rewrite"));
+        let output = output.await?;
+        if calls.was_stopped.get() {
+            return Err(SqlError::unsupported("a function with side effects in a table rewrite"));
+        }
+        output
     }
-    writes
 }
 
 /// Returns the unique and foreign keys that existing rows have not been checked against, now that

@@ -158,3 +158,16 @@ fn full_disk_fails_only_the_spilling_statement() {
     assert!(world.returns(0, LONG, SORT, "last 6"), "{:?}", world.response(0, LONG));
     assert_eq!(temporary_files(&mut world), 0);
 }
+
+#[test]
+fn rewrite_numbers_rows_in_the_order_of_their_insertion_although_its_sort_spills() {
+    let mut world = super::world::cluster_of(2, 1, |limits| limits.spill_from = 256 << 10);
+    let add = "alter table log add id serial primary key";
+    let statements = [
+        ("create table log (v int); insert into log select generate_series(1, 9000)", "INSERT"),
+        (&format!("set local temp_file_limit = 0; {add}"), "53400"),
+        (add, "ALTER TABLE"),
+        ("select 'in order: ' || count(*) from log where id = v", "in order: 9000"),
+    ];
+    world.expect(0, ConnId(1), &statements);
+}

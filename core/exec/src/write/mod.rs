@@ -39,6 +39,7 @@ pub mod point;
 pub mod row_builder;
 mod row_query;
 pub mod row_rules;
+pub mod row_sorter;
 pub mod statement;
 pub(super) mod step;
 pub mod table_rewrite;

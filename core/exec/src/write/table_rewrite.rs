@@ -96,6 +96,13 @@ impl TableRewrite {
             .any(|expr| expr.calls_user_code() || expr.has_side_effects())
     }
 
+    /// Returns whether the new values may depend on the order in which the rows are converted, as
+    /// those of a sequence do.
+    pub fn depends_on_order(&self) -> bool {
+        !self.sequence_columns.is_empty()
+            || self.columns.iter().any(|expr| expr.calls_user_code() || expr.has_side_effects())
+    }
+
     /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the
     /// columns that the checks read.
     fn is_valid(&self, row: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<bool> {
