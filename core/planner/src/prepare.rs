@@ -30,6 +30,7 @@ use crate::bind::DdlBinder;
 use crate::lazy;
 use crate::optimizer::{Estimator, rewrite};
 use crate::parts::{Parts, add_partitions};
+use crate::row_identifier::{orders_identifiers, unordered_identifiers};
 use crate::write_source::{prune_delete, prune_merge, prune_update};
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
@@ -231,6 +232,7 @@ fn plan_statement(
     planner.parts.memory = context.catalog.statement_memory();
     planner.parts.is_lazy = matches!(stmt, Stmt::InRoutine(_, variables) if variables.is_lazy);
     planner.routings = binder.routings()?;
+    planner.orders_identifiers.set(binder.unordered_table.as_ref().map(|_| false));
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
         binder.check_replica_identities()?;
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
@@ -262,6 +264,9 @@ fn plan_statement(
         procedural: None,
     };
     let mut prepared = planner.statement(bound, prepared);
+    if let (Some(table), Some(true)) = (&binder.unordered_table, planner.orders_identifiers.get()) {
+        return Err(unordered_identifiers(&table.name));
+    }
     prepared.access.is_long = matches!(prepared.plan, Plan::Query(_))
         && prepared.access.relations.writes.is_empty()
         && !prepared.access.locks_any_rows()
@@ -335,6 +340,8 @@ struct Planner<'a> {
     converts_params: Cell<bool>,
     /// Whether any expression planned so far is volatile.
     is_volatile: Cell<bool>,
+    /// Whether any plan so far depends on the order of `ctid`, or `None` if that is allowed.
+    orders_identifiers: Cell<Option<bool>>,
     /// The tables that the statement changes if it is procedural, and otherwise `None`.
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
     /// Becomes [`Prepared::routings`].
@@ -375,6 +382,7 @@ impl<'a> Planner<'a> {
             next_param,
             converts_params,
             is_volatile: Cell::new(false),
+            orders_identifiers: Cell::new(None),
             changed_tables: None,
             routings: Vec::new(),
             parts: Parts::default(),
@@ -699,6 +707,9 @@ impl<'a> Planner<'a> {
 
     fn optimize(&self, mut plan: Logical) -> Logical {
         self.inline_ctes(&mut plan);
+        if self.orders_identifiers.get() == Some(false) {
+            self.orders_identifiers.set(Some(orders_identifiers(&mut plan)));
+        }
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
             self.is_volatile.update(|found| found || expr.is_volatile());

@@ -1,8 +1,12 @@
-//! The conditions on a primary key that follow from an equality on `ctid`, and the form of the
-//! handles that a session gives to postgres_fdw in place of long identifiers.
+//! The conditions on a primary key that follow from an equality on `ctid`, the statements that
+//! depend on the order of `ctid`, and the form of the handles that a session gives to postgres_fdw
+//! in place of long identifiers.
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::{Expr, ROW_IDENTIFIER, function};
+use basalt_expr::{CompareOp, Expr, ROW_IDENTIFIER, function};
+use basalt_plan::Logical;
+use basalt_plan::logical::SortKey;
+use basalt_plan::window::{WindowCall, WindowKind};
 use basalt_types::{Datum, SqlType};
 
 /// The offsets of handles. The identifier of a row has an offset of at most `0x8000`, and
@@ -64,4 +68,47 @@ pub fn identified_key<'e>(
         let args = vec![identifier.clone(), Expr::constant(Datum::Int4(position), SqlType::Int4)];
         Some((column, Expr::Call { function: function::named(name).next()?.into(), args }))
     })
+}
+
+/// Returns whether the result of `plan` depends on the order of two rows' identifiers. A comparison
+/// with a bound does not count, because it only divides a table into ranges.
+pub(crate) fn orders_identifiers(plan: &mut Logical) -> bool {
+    let is_sorted = |keys: &[SortKey]| keys.iter().any(|key| key.expr.ty() == SqlType::Tid);
+    // These are `min` and `max`.
+    let is_extreme = |call: &WindowCall| {
+        call.ty == SqlType::Tid && matches!(call.kind, WindowKind::Aggregate(_))
+    };
+    let mut is_ordered = match &*plan {
+        Logical::Sort { keys, .. } => is_sorted(keys),
+        Logical::Window { windows, .. } => {
+            is_sorted(&windows.order) || windows.calls.iter().any(is_extreme)
+        }
+        Logical::Aggregate(group) => (group.calls.iter())
+            .any(|call| call.aggregate.result == SqlType::Tid || is_sorted(&call.order)),
+        _ => false,
+    };
+    for expr in plan.exprs_mut() {
+        expr.walk(&mut |part| is_ordered |= compares_identifiers(part));
+    }
+    is_ordered || plan.inputs_mut().into_iter().any(orders_identifiers)
+}
+
+fn compares_identifiers(expr: &Expr) -> bool {
+    let is_of_row = |operand: &Expr| match operand {
+        Expr::Call { function, .. } => **function == *ROW_IDENTIFIER,
+        _ => matches!(operand, Expr::Column { ty: SqlType::Tid, .. }),
+    };
+    match expr {
+        Expr::Compare { op: CompareOp::Eq | CompareOp::Ne, .. } => false,
+        Expr::Compare { left, right, .. } => is_of_row(left) && is_of_row(right),
+        Expr::Greatest { args, .. } | Expr::Least { args, .. } => args.iter().all(is_of_row),
+        _ => false,
+    }
+}
+
+/// Returns the `0A000` error for a statement that orders the identifiers of the table `name`.
+pub(crate) fn unordered_identifiers(name: &str) -> SqlError {
+    SqlError::unsupported(format_args!("ordering the rows of table \"{name}\" by ctid"))
+        .with_detail("Its ctid is computed from the primary key, not from the order of insertion.")
+        .with_hint("Order by the primary key, or by a column that has the time of insertion.")
 }

@@ -232,6 +232,8 @@ pub struct Binder<'a> {
     has_unchecked_domain: bool,
     /// Whether the definition being resolved is the body of a routine.
     stores_body: bool,
+    /// A table whose `ctid` the statement reads, and says nothing about the order of insertion.
+    pub unordered_table: Option<TableRef>,
 }
 
 /// A bound common table expression (CTE).
@@ -421,6 +423,7 @@ impl<'a> Binder<'a> {
             has_unchecked_domain: false,
             has_whole_row: false,
             stores_body: false,
+            unordered_table: None,
         }
     }
 

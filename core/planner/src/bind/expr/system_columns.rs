@@ -11,8 +11,8 @@ use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
-use basalt_types::schema::ColumnDef;
-use basalt_types::stored_tree::Dependency;
+use basalt_types::schema::{ColumnDef, TableDef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::{Datum, SqlType};
 
 use super::row_values::column_ref;
@@ -169,6 +169,9 @@ impl Binder<'_> {
             return Some(Err(SqlError::unsupported(feature)));
         }
         self.require_system_column(scope, first);
+        if !self.has_key_in_insertion_order(&table) {
+            self.unordered_table = Some(table.clone());
+        }
         let mut key = entry.key.clone();
         // The hidden key goes before any distribution columns, so that it determines the order.
         if !table.has_primary_key() {
@@ -176,6 +179,19 @@ impl Binder<'_> {
         }
         let args = key.into_iter().map(|index| column(self, index)).collect();
         Some(Ok(Expr::Call { function: ROW_IDENTIFIER.into(), args }))
+    }
+
+    /// Returns whether the key of `table` is hidden, or is one column that an ascending sequence
+    /// fills.
+    fn has_key_in_insertion_order(&self, table: &TableDef) -> bool {
+        let default = match table.primary_key[..] {
+            _ if !table.has_primary_key() => return true,
+            [key] => table.columns[usize::from(key)].default.as_ref(),
+            _ => None,
+        };
+        let objects = default.into_iter().flat_map(StoredTree::objects);
+        let mut relations = objects.filter_map(|id| self.context.catalog.table(id));
+        relations.any(|relation| relation.sequence().is_some_and(|def| def.increment > 0))
     }
 
     /// Adds to `condition`, if it is `ctid = value`, the conditions on the primary key that follow
