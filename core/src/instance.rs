@@ -124,6 +124,7 @@ impl Instance {
         if state.env.phase == Phase::Stopped {
             return;
         }
+        state.transactions.follow_clock(state.env.now.wall.since_2000());
         self.has_events |= !matches!(
             event,
             Event::Tick | Event::Flushed { .. } | Event::Memory(_) | Event::TurnEnded(_)

@@ -68,7 +68,7 @@ mod statements;
 mod table_uses;
 mod validation;
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -109,6 +109,8 @@ const LOCK_BYTES: usize = 160;
 /// The idle time after which the leader asks a transaction's instance whether the transaction is
 /// still open, because the message that ended it may have been lost.
 pub const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The most by which transaction ids can run [ahead of the clock](Transactions::follow_clock).
+const ID_LEAD_MAX_US: u32 = 1 << 20;
 
 /// The open transactions on this leader, and the ids of the transactions started by this instance's
 /// clients.
@@ -119,7 +121,7 @@ pub struct Transactions {
     pub locks: RowLocks,
     pub table_locks: TableLocks,
     /// The counter from which local transaction ids are allocated.
-    next: u64,
+    next: Cell<u64>,
     /// The numbers of the open transactions that this instance's clients started.
     begun: BTreeSet<u64>,
     /// The transactions that are about to take a global snapshot, each with the time at which it
@@ -570,7 +572,7 @@ impl Transactions {
     /// transaction numbers and must be random, so that they are not reused after a restart.
     pub fn new(first: u64, work: &WorkMeter) -> Transactions {
         let locks = RowLocks::with_work(work);
-        Transactions { next: first >> 1, locks, ..Transactions::default() }
+        Transactions { next: Cell::new(first >> 1), locks, ..Transactions::default() }
     }
 
     /// Sets the number of written rows above which a transaction commits in several log entries.
@@ -589,9 +591,19 @@ impl Transactions {
 
     /// Allocates a transaction id without registering it, as needed for lock waits. `instance` is
     /// the local instance.
-    pub fn next_id(&mut self, instance: InstanceId) -> TransactionId {
-        self.next += 1;
-        TransactionId { instance, number: self.next }
+    pub fn next_id(&self, instance: InstanceId) -> TransactionId {
+        self.next.update(|next| next + 1);
+        TransactionId { instance, number: self.next.get() }
+    }
+
+    /// Skips transaction ids until their lowest 32 bits are those of `time_us`, unless they are
+    /// slightly ahead of it. The other bits stay random, so ids are unique whatever the clock does.
+    #[inline]
+    pub fn follow_clock(&mut self, time_us: i64) {
+        let behind = (time_us as u32).wrapping_sub(self.next.get() as u32);
+        if behind.wrapping_neg() > ID_LEAD_MAX_US {
+            *self.next.get_mut() += u64::from(behind);
+        }
     }
 
     /// Skips transaction ids until the next one that `instance` allocates satisfies `is_wanted`.
@@ -600,8 +612,8 @@ impl Transactions {
         instance: InstanceId,
         is_wanted: impl Fn(&TransactionId) -> bool,
     ) {
-        while !is_wanted(&TransactionId { instance, number: self.next + 1 }) {
-            self.next += 1;
+        while !is_wanted(&TransactionId { instance, number: self.next.get() + 1 }) {
+            *self.next.get_mut() += 1;
         }
     }
 

@@ -227,3 +227,24 @@ fn copy_of_a_template_tracks_ids_although_its_template_is_locked() {
                  from stored";
     world.expect(1, copy, &[(ended, "ended true")]);
 }
+
+#[test]
+fn ids_increase_without_tracking() {
+    let (first, second) = (ConnId(1), ConnId(2));
+    let mut world = world::replica_sets(2);
+    world.connect(1, second);
+    let create = "create table log (n int primary key, tx bigint default txid_current())";
+    world.expect(0, first, &[(create, "CREATE TABLE")]);
+    for n in (0..120).step_by(6) {
+        let (at, conn) = if n % 12 == 0 { (0, first) } else { (1, second) };
+        let insert = |k: i32| format!("insert into log values ({})", n + k);
+        let block = format!("begin; {}; {}; commit", insert(1), insert(2));
+        let procedure =
+            format!("do 'begin {}; commit; {}; commit; {}; end'", insert(3), insert(4), insert(5));
+        world.expect(at, conn, &[(&insert(0), "INSERT"), (&block, "COMMIT"), (&procedure, "DO")]);
+    }
+    // Only the two rows of each transaction block have the same ID.
+    let ordered = "select 'ordered ' || count(*) from log a join log b on b.n = a.n + 1
+                   where case when a.n % 6 = 1 then a.tx = b.tx else a.tx < b.tx end";
+    world.expect(0, first, &[(ordered, "ordered 119")]);
+}

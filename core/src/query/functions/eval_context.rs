@@ -1,7 +1,6 @@
 //! The expression evaluation context of a statement, and the dispatch of its function calls.
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_catalog::transaction_ids::TRACKED_MIN;
 use basalt_exec::Slice;
 use basalt_expr::function::{Function, Volatility};
 use basalt_expr::hidden_key::tick_of;
@@ -12,6 +11,7 @@ use basalt_session::settings::{SESSION_AUTHORIZATION, Settings, is_transaction_m
 use basalt_types::{Datum, lsn};
 
 use super::bucket_function::bucket_id;
+use super::untracked_ids::untracked_id;
 use crate::query::statement::call_context::{CallContext, CallMode};
 
 /// The most that one statement's calls of `clock_timestamp()` can advance it for other statements,
@@ -91,7 +91,7 @@ impl CallContext<'_> {
     }
 
     /// Returns the ID for a call of `txid_current()` that does not run as user code. Without
-    /// tracking, an autocommit statement gets a random one.
+    /// tracking, an autocommit statement gets a new one.
     ///
     /// # Errors
     /// `0A000` if the database tracks IDs and the transaction has none yet.
@@ -109,13 +109,16 @@ impl CallContext<'_> {
                 "Call the function earlier in the transaction, such as in a column's default.";
             return Err(not_procedural(function).with_hint(hint));
         }
+        let format = self.with_state(|state| state.replicas.cluster_format());
         if let Some(transaction) = &context.transaction {
-            return Ok((transaction.id().number % TRACKED_MIN.cast_unsigned()).cast_signed());
+            return Ok(untracked_id(transaction.id(), transaction.began(), format));
         }
         let known = &self.statement.side_effects.transaction_number;
         let number = known.get().unwrap_or_else(|| {
-            let random = self.with_state(|state| state.query.resources.rng.borrow_mut().next_u64());
-            (random % TRACKED_MIN.cast_unsigned()).cast_signed()
+            self.with_state(|state| {
+                let id = state.transactions.next_id(state.env.instance_id());
+                untracked_id(id, state.env.now.wall.since_2000(), format)
+            })
         });
         known.set(Some(number));
         Ok(number)

@@ -6,4 +6,5 @@ mod bucket_function;
 pub mod eval_context;
 pub mod slot_functions;
 pub(super) mod system_views;
+mod untracked_ids;
 pub mod waiting_functions;
