@@ -66,6 +66,12 @@ pub struct Host {
 }
 
 impl Config {
+    /// Returns the properties that `SHOW` displays.
+    pub fn settings(&self) -> InstanceSettings {
+        let Limits { memory, connections, .. } = self.limits;
+        InstanceSettings { memory_bytes: memory, connections, has_tls: self.host.has_tls }
+    }
+
     /// Returns the definitions of the tiers of a cluster that this instance bootstraps.
     pub fn bootstrap_tiers(&self) -> TierDefinitions {
         let mut tiers = self.tiers.clone();
@@ -293,11 +299,6 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the limits that `SHOW` displays.
-    pub fn settings(&self) -> InstanceSettings {
-        InstanceSettings { memory_bytes: self.memory, connections: self.connections }
-    }
-
     /// Returns the bytes of log after which a replica set with `data` bytes of rows and indexes
     /// takes a snapshot. It grows with the data to bound write amplification. However, it stays
     /// within a third of the free memory or an eighth of all memory, whichever is larger. That

@@ -157,12 +157,13 @@ pub struct Membership {
 pub const MEMORY_LIMIT_SETTING: &str = "basalt.memory_limit";
 
 /// The settings that only a superuser may change.
-pub const SUPERUSER_SETTINGS: [&str; 5] = [
+pub const SUPERUSER_SETTINGS: [&str; 6] = [
     MEMORY_LIMIT_SETTING,
     "log_min_duration_statement",
     "pg_stat_statements.track",
     "pg_stat_statements.track_utility",
     "session_replication_role",
+    "temp_file_limit",
 ];
 
 /// The sessions to which a default parameter value applies.

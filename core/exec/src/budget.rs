@@ -20,10 +20,11 @@
 //!   *revoked*, and the request is granted on credit. A revoked session can reserve nothing until
 //!   it has freed half of its memory, and the instance must interrupt it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_storage::SpillLimit;
 
 /// The highest ratio of a session's memory to the free memory of a budget above it.
 pub const HELD_PER_FREE: usize = 8;
@@ -55,6 +56,8 @@ pub struct Budget {
     revoked_bytes: Cell<Option<usize>>,
     /// Whether a session below the instance's budget may be revoked.
     has_revoked: Cell<bool>,
+    /// The size of a session's temporary files, from the time at which it first has a limit.
+    temporary_files: OnceCell<Rc<SpillLimit>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +100,7 @@ impl Budget {
             unchecked: Cell::new(usize::MAX),
             revoked_bytes: Cell::new(None),
             has_revoked: Cell::new(false),
+            temporary_files: OnceCell::new(),
         })
     }
 
@@ -121,6 +125,20 @@ impl Budget {
         assert!(!self.is_session(), "a session is limited by the budgets above it");
         self.limit.set(limit);
         self.unchecked.set(limit - limit.div_ceil(HELD_PER_FREE));
+    }
+
+    /// Sets `temp_file_limit` in bytes, or removes it for `None`, if this is a session's budget.
+    #[inline]
+    pub fn set_temp_file_limit(&self, bytes_max: Option<u64>) {
+        if (bytes_max.is_some() || self.temporary_files.get().is_some()) && self.is_session() {
+            self.temporary_files.get_or_init(Rc::default).bytes_max.set(bytes_max);
+        }
+    }
+
+    /// Returns the limit toward which the temporary files of this budget's accounts count, if any.
+    #[inline]
+    pub(crate) fn temp_file_limit(&self) -> Option<&Rc<SpillLimit>> {
+        self.temporary_files.get()
     }
 
     /// Returns the limit in bytes of a session's role, and `usize::MAX` if there is none.

@@ -114,7 +114,8 @@ impl Memory {
     #[must_use]
     pub fn with_spill(mut self, space: &SpillSpace, threshold: usize) -> Memory {
         let threshold = threshold.min(self.budget.role_limit() / 2);
-        self.spill = Some(Spill { space: space.clone(), threshold });
+        let space = space.limited_by(self.budget.temp_file_limit());
+        self.spill = Some(Spill { space, threshold });
         self
     }
 

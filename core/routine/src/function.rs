@@ -314,6 +314,7 @@ impl RoutineContext<'_> {
             settings.set_superuser(self.context.superuser);
         }
         let context = &mut self.context;
+        context.memory.set_temp_file_limit(settings.temp_file_limit());
         let is_temporary = |name: &String| name.starts_with(TEMPORARY_PREFIX);
         let own = context.routines.temporary.borrow().schema().map(str::to_owned);
         let temporary =

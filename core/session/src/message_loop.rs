@@ -431,6 +431,7 @@ impl<E: Engine> Session<E> {
         self.apply_role();
         let settings = self.settings.borrow();
         self.applied_settings_version = settings.version();
+        self.context.memory.set_temp_file_limit(settings.temp_file_limit());
         self.client.encoding = settings.client_encoding();
         self.client.min_notice_level = settings.min_notice_level();
         let path = self.search_path_for(&self.context.values.current_user);

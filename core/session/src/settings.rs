@@ -53,7 +53,7 @@ use custom::{check_custom_name, check_custom_size, is_custom};
 use definitions::{SETTINGS, Setting};
 
 pub use assignments::Assignment;
-pub use definitions::SERVER_VERSION;
+pub use definitions::{SERVER_VERSION, TEMP_FILE_LIMIT};
 pub use memory_limit::{memory_limit_scope_error, parse_memory_limit};
 pub use routines::CallerSettings;
 pub use tracking::{ClusterLogThreshold, TrackingSettings};
@@ -73,11 +73,12 @@ pub struct LoginInfo<'a> {
     pub superuser: bool,
 }
 
-/// The limits of an instance, which read-only settings show.
+/// The properties of an instance, which read-only settings show.
 #[derive(Clone, Copy, Debug)]
 pub struct InstanceSettings {
     pub memory_bytes: u64,
     pub connections: usize,
+    pub has_tls: bool,
 }
 
 /// The settings of one session.
@@ -111,6 +112,7 @@ pub struct Settings {
     /// The values of the reported settings as last sent to the client.
     reported: Vec<String>,
     timeouts: Timeouts,
+    temp_file_limit: Option<u64>,
     /// Whether `standard_conforming_strings` is off.
     has_escapes_in_strings: bool,
     routing: RoutingSettings,
@@ -250,6 +252,7 @@ impl Settings {
             renames: None,
             reported: Vec::new(),
             timeouts: Timeouts::default(),
+            temp_file_limit: None,
             has_escapes_in_strings: false,
             routing: RoutingSettings::default(),
             tracking: TrackingSettings::DEFAULT,
@@ -527,7 +530,7 @@ impl Settings {
         self.ctype = ctype;
     }
 
-    /// Sets the values of `instance_memory` and `max_connections`.
+    /// Sets the values of `instance_memory`, `max_connections` and `ssl`.
     pub fn set_instance(&mut self, instance: InstanceSettings) {
         self.instance = Some(instance);
     }
@@ -712,6 +715,7 @@ impl Settings {
                 return format!("{}MB", own.memory_bytes >> 20).into();
             }
             ("max_connections", Some(own)) => return own.connections.to_string().into(),
+            ("ssl", Some(own)) if own.has_tls => return "on".into(),
             _ => {}
         }
         match setting.name {

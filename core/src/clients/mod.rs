@@ -155,7 +155,7 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
     let limits = SessionLimits {
         message_bytes: state.env.config.limits.message,
         result_bytes: state.env.config.limits.statement_memory,
-        instance: Some(state.env.config.limits.settings()),
+        instance: Some(state.env.config.settings()),
         ..SessionLimits::default()
     };
     Sessions::new(

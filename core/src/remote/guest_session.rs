@@ -279,7 +279,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
         settings = settings.restricted(is_superuser);
     }
     settings.set_ctype(catalog.databases.ctype(template.database));
-    settings.set_instance(state.env.config.limits.settings());
+    settings.set_instance(state.env.config.settings());
     settings.make_values_local();
     let values = SessionValues {
         session_user: session_user.into(),
@@ -325,6 +325,7 @@ fn enter_execution(
     let catalog = &replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let pid = forwarded.backend_pid;
     context.memory = budgets.guest(catalog, pid, context.user, &context.values.session_user);
+    context.memory.set_temp_file_limit(context.settings.borrow().temp_file_limit());
     context.values.backend_pid = pid;
     context.sequences.replace(forwarded.sequences.clone().unwrap_or_default());
     if !forwarded.channels.is_empty() || forwarded.may_notify {

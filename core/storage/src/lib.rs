@@ -83,7 +83,7 @@ pub use key_directory::DIRECTORY_INDEX;
 pub use ordered_map::{ALL_KEYS, KeyRange};
 pub use row_changes::UniqueKeyChanges;
 pub use scan::BucketScan;
-pub use spill::{SpillFile, SpillSpace};
+pub use spill::{SpillFile, SpillLimit, SpillSpace};
 pub use store::{GcPin, Store};
 pub use table::{Fetch, IndexHit, VisibleVersion};
 pub use version::AsOf;

@@ -32,6 +32,16 @@ const WRITES_MAX: usize = 2;
 #[derive(Clone, Debug)]
 pub struct SpillSpace {
     shared: Rc<SpillUsage>,
+    /// The further limit of the files that are created through this handle, if any.
+    limit: Option<Rc<SpillLimit>>,
+}
+
+/// A limit on the total size of some spill files, such as those of one session.
+#[derive(Debug, Default)]
+pub struct SpillLimit {
+    bytes: Cell<u64>,
+    /// The limit in bytes, or `None` while there is none.
+    pub bytes_max: Cell<Option<u64>>,
 }
 
 #[derive(Debug)]
@@ -52,7 +62,14 @@ impl SpillSpace {
         let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
         let (next_name, bytes_max) = (Cell::new(1), Cell::new(quota));
         let usage = SpillUsage { disk, bytes, quota, bytes_max, next_name, has_dir };
-        SpillSpace { shared: Rc::new(usage) }
+        SpillSpace { shared: Rc::new(usage), limit: None }
+    }
+
+    /// Returns a handle to the same space whose files count toward `limit`.
+    #[must_use]
+    #[inline]
+    pub fn limited_by(&self, limit: Option<&Rc<SpillLimit>>) -> SpillSpace {
+        SpillSpace { shared: self.shared.clone(), limit: limit.cloned() }
     }
 
     /// Lets the files grow by at most `bytes` from their current size, and beyond the quota only if
@@ -72,6 +89,7 @@ impl SpillSpace {
     pub fn file(&self) -> SpillFile {
         SpillFile {
             space: self.shared.clone(),
+            limit: self.limit.clone(),
             file: FileId(0),
             path: "".into(),
             stage: OpenStage::New,
@@ -98,6 +116,7 @@ pub async fn remove_leftovers(disk: &DiskHandle) -> Result<(), DiskError> {
 #[derive(Debug)]
 pub struct SpillFile {
     space: Rc<SpillUsage>,
+    limit: Option<Rc<SpillLimit>>,
     file: FileId,
     path: Arc<str>,
     stage: OpenStage,
@@ -135,6 +154,12 @@ impl SpillFile {
         self.bytes
     }
 
+    /// Returns the file's [`SpillLimit`] in bytes if writing `bytes` more would exceed it.
+    pub fn exceeded_limit(&self, bytes: usize) -> Option<u64> {
+        let limit = self.limit.as_ref()?;
+        limit.bytes_max.get().filter(|bytes_max| limit.bytes.get() + bytes as u64 > *bytes_max)
+    }
+
     /// Opens the file if necessary, and returns `Ready` once another block may be written.
     pub fn poll_writable(&mut self) -> Poll<Result<(), DiskError>> {
         ready!(self.poll_open())?;
@@ -165,6 +190,9 @@ impl SpillFile {
             return Err(disk_error(DiskErrorKind::NoSpace, message));
         }
         space.bytes.set(all);
+        if let Some(limit) = &self.limit {
+            limit.bytes.update(|bytes| bytes + u64::from(len));
+        }
         let (file, offset) = (self.file, self.bytes);
         self.blocks.push(Block { offset, len, hash: xxh3_64(&block) });
         self.bytes += u64::from(len);
@@ -264,6 +292,9 @@ impl Drop for SpillFile {
     fn drop(&mut self) {
         let SpillUsage { disk, bytes, .. } = &*self.space;
         bytes.set(bytes.get() - self.bytes);
+        if let Some(limit) = &self.limit {
+            limit.bytes.update(|bytes| bytes - self.bytes);
+        }
         // The results of these operations are ignored.
         if !matches!(self.stage, OpenStage::New | OpenStage::MakingDirectory(_)) {
             disk.submit(DiskOp::Close { file: self.file });

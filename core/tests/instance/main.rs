@@ -123,6 +123,7 @@ mod statistics;
 mod stored_trees;
 mod streaming;
 mod suspension;
+mod temp_file_limit;
 mod temporary_tables;
 mod tiers;
 mod transaction_budgets;

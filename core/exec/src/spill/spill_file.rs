@@ -75,8 +75,20 @@ impl RowSpillFile {
         context.slice.wait_for(|| self.file.poll_writable())?.map_err(to_sql_error)?;
         let next = Writer::with_capacity(self.block.len());
         let block = std::mem::replace(&mut self.block, next);
-        self.file.write(block.into_bytes()).map_err(to_sql_error)
+        write_block(&mut self.file, block.into_bytes())
     }
+}
+
+/// Starts writing `block` to `file`, which must be writable.
+///
+/// # Errors
+/// `53400` if that exceeds the session's `temp_file_limit`, or as [`to_sql_error`].
+pub fn write_block(file: &mut SpillFile, block: Bytes) -> SqlResult<()> {
+    if let Some(limit) = file.exceeded_limit(block.len()) {
+        let message = format!("temporary file size exceeds temp_file_limit ({}kB)", limit >> 10);
+        return Err(SqlError::new(SqlState::ConfigurationLimitExceeded, message));
+    }
+    file.write(block).map_err(to_sql_error)
 }
 
 /// Converts the failure to decode the contents of a temporary file to an internal error.

@@ -15,7 +15,7 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_storage::{SpillFile, SpillSpace};
 use bytes::Bytes;
 
-use super::spill_file::to_sql_error;
+use super::spill_file::{to_sql_error, write_block};
 use crate::budget::Budget;
 use crate::memory::Memory;
 
@@ -67,7 +67,7 @@ impl SpoolSpace {
     /// Returns an empty spool that shares a statement's allowance with `count - 1` others.
     pub fn spool_among(&self, count: usize) -> Spool {
         Spool {
-            files: self.files.clone(),
+            files: self.files.as_ref().map(|files| files.limited_by(self.budget.temp_file_limit())),
             memory: Memory::new(usize::MAX, &self.budget),
             memory_bytes: self.spill_bytes / MEMORY_DIVISOR / count.max(1),
             first_block_bytes: self.spill_bytes / BLOCK_DIVISOR,
@@ -205,7 +205,7 @@ impl Spool {
             ready!(disk.file.poll_writable()).map_err(to_sql_error)?;
             let block = slot.take().expect("no block is popped before the last flush");
             self.memory.release(block.len());
-            disk.file.write(block).map_err(to_sql_error)?;
+            write_block(&mut disk.file, block)?;
             disk.unwritten += 1;
         }
         Poll::Ready(Ok(()))

@@ -83,6 +83,7 @@ pub struct Setting {
 
 /// The setting that disables foreign keys and triggers.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
+pub const TEMP_FILE_LIMIT: &str = "temp_file_limit";
 pub const TRACK: &str = "pg_stat_statements.track";
 pub const TRACK_UTILITY: &str = "pg_stat_statements.track_utility";
 
@@ -411,6 +412,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Bool,
         "Backslashes in plain strings are ordinary. If off, they are refused.",
     ),
+    row("ssl", "off", SettingKind::Locked("cannot be changed now"), "Whether TLS is available."),
     row("statement_timeout", "0", MILLISECONDS, "Maximum duration of a statement."),
     row(
         "superuser_reserved_connections",
@@ -454,6 +456,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         "8192",
         KILOBYTES,
         "Not used: temporary tables are stored like other tables.",
+    ),
+    row(
+        TEMP_FILE_LIMIT,
+        "-1",
+        SettingKind::Int { min: -1, max: i32::MAX as i64, unit: Unit::Kilobytes },
+        "Maximum size of a session's temporary files on one instance.",
     ),
     reported("TimeZone", "UTC", SettingKind::Zone, "Time zone of timestamps with time zone."),
     row(

@@ -19,6 +19,12 @@ impl Settings {
         self.timeouts
     }
 
+    /// Returns the value of `temp_file_limit` in bytes, or `None` if there is no limit.
+    #[inline]
+    pub fn temp_file_limit(&self) -> Option<u64> {
+        self.temp_file_limit
+    }
+
     /// Fails with `0A000` if the statement `sql` has a backslash whose meaning the current value of
     /// `standard_conforming_strings` would change. Old dumps turn that setting off, but rarely need
     /// to.
@@ -181,6 +187,8 @@ impl Settings {
         self.planner = planner;
         self.version += 1;
         self.timeouts = timeouts;
+        let kilobytes = self.raw(definitions::position(definitions::TEMP_FILE_LIMIT)).parse().ok();
+        self.temp_file_limit = kilobytes.map(|kilobytes: u64| kilobytes << 10);
         self.has_escapes_in_strings =
             self.raw(definitions::position("standard_conforming_strings")) == "off";
         self.read_only = read_only;

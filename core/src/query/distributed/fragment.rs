@@ -230,6 +230,7 @@ impl FragmentRunner<'_> {
         snapshot: &FragmentSnapshot,
     ) -> SqlResult<FinishedFragment> {
         let FragmentRunner { instance, request, budget, .. } = self;
+        let session = session_with(&request.settings, budget)?;
         let (memory, space) = (
             instance.borrow().env.statement_memory(budget),
             instance.borrow().env.spool_space(budget),
@@ -248,7 +249,7 @@ impl FragmentRunner<'_> {
                 observed,
                 error_locks,
             },
-            session: session_with(&request.settings)?,
+            session,
             sender: MotionSender::new(&fragment.output, request.receivers.clone().into(), &space),
         };
         let result = self.run_slices(&mut running, &mut execution).await;
@@ -334,16 +335,19 @@ impl FragmentRunner<'_> {
     }
 }
 
-/// Returns the values of a session that has these non-default `settings`. Only its formats matter,
-/// because the coordinator evaluates the functions that identify the session.
-fn session_with(settings: &[(String, String)]) -> SqlResult<SessionValues> {
+/// Returns the values of a session that has these non-default `settings`, and applies their
+/// `temp_file_limit` to its `budget`. Only the formats matter among the values, because the
+/// coordinator evaluates the functions that identify the session.
+fn session_with(settings: &[(String, String)], budget: &Budget) -> SqlResult<SessionValues> {
     if settings.is_empty() {
+        budget.set_temp_file_limit(None);
         return Ok(session_values(&"".into(), 0, &Default::default()));
     }
     let mut known = Settings::new(&LoginInfo { user: "", superuser: true });
     for (name, value) in settings {
         known.set_text(SetScope::Session, name, value)?;
     }
+    budget.set_temp_file_limit(known.temp_file_limit());
     Ok(session_values(&"".into(), 0, known.text_style()))
 }
 

@@ -20,6 +20,7 @@ use basalt_plan::distribute::ClusterLayout;
 use basalt_plan::fragment::FragmentRef;
 use basalt_plan::physical::MotionKind;
 use basalt_session::SessionContext;
+use basalt_session::settings::TEMP_FILE_LIMIT;
 use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
@@ -141,6 +142,8 @@ impl StageRunner<'_> {
         if uses_settings {
             settings = self.context.settings.borrow().changed();
             settings.retain(|(name, _)| name != "role");
+        } else if let Some(bytes) = self.context.settings.borrow().temp_file_limit() {
+            settings.push((TEMP_FILE_LIMIT.to_owned(), (bytes >> 10).to_string()));
         }
         let request = FragmentRequest {
             fragment: stage.encoded.clone(),
