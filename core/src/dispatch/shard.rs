@@ -182,6 +182,9 @@ pub async fn handle_request(
             let offer = offer.as_ref();
             return boxed(|| prepare(instance, transaction, primary, offer, None, interrupt)).await;
         }
+        ShardRequest::SetGate { transaction, admitted } => {
+            return instance.borrow_mut().set_gate(transaction, admitted);
+        }
         ShardRequest::QueryVote { transaction } => {
             return boxed(|| one_round::report_vote(instance, transaction)).await;
         }

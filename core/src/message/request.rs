@@ -644,6 +644,9 @@ pub enum ResponseKind {
     Sample(Option<Box<basalt_catalog::statistics::TableSample>>),
     /// The source of a migration will never hand over the rows of the attempt in question.
     MigrationAbandoned,
+    /// The participant has not prepared, because it [waits](crate::txn::commit::gates) for a large
+    /// commit. The coordinator should repeat its request.
+    PrepareDelayed,
     /// The progress of a table lock or of an uncommitted schema change.
     Draft(DraftStatus),
     /// A [`RequestKind::Write`] was not executed, and may be retried with an id that names this
@@ -742,6 +745,10 @@ impl ResponseKind {
             ResponseKind::StillRunning => w.u8(6),
             ResponseKind::NeedsPrepare => w.u8(20),
             ResponseKind::MigrationAbandoned => w.u8(77),
+            ResponseKind::PrepareDelayed => {
+                w.require(crate::txn::message::GATES_SINCE);
+                w.u8(38);
+            }
             ResponseKind::Draft(status) => {
                 w.u8(40);
                 status.write(w);
@@ -877,6 +884,7 @@ impl ResponseKind {
             6 => ResponseKind::StillRunning,
             20 => ResponseKind::NeedsPrepare,
             77 => ResponseKind::MigrationAbandoned,
+            38 if r.format() >= crate::txn::message::GATES_SINCE => ResponseKind::PrepareDelayed,
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),

@@ -1,7 +1,7 @@
 //! Requests to a replica set's leader for distributed statements, two-phase commit and bucket
 //! migration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
@@ -19,6 +19,9 @@ use bytes::Bytes;
 use crate::ddl::message::{DraftRequest, SequenceRequest};
 use crate::feed::message::FeedRequest;
 use crate::query::message::FragmentRequest;
+
+/// The first format in which large commits have [gates](crate::txn::commit::gates).
+pub const GATES_SINCE: FormatVersion = FormatVersion(5);
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.
@@ -74,6 +77,9 @@ pub enum ShardRequest {
     /// decides the outcome. With an `offer`, the vote may be
     /// [final](crate::txn::commit::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
+    /// Closes the transaction's [gate](crate::txn::commit::gates) to all but the `admitted`
+    /// transactions, or opens it for `None`. Returns the transactions that its owner must wait for.
+    SetGate { transaction: TransactionId, admitted: Option<BTreeSet<TransactionId>> },
     /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
     /// this covers only the current statement, whose snapshot is then released.
     Validate { transaction: TransactionProgress },
@@ -527,6 +533,10 @@ impl Wire for ShardRequest {
                 put!(w, 3, transaction, primary, offer)
             }
             ShardRequest::QueryVote { transaction } => put!(w, 28, transaction),
+            ShardRequest::SetGate { transaction, admitted } => {
+                w.require(GATES_SINCE);
+                put!(w, 47, transaction, admitted)
+            }
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
             ShardRequest::Draft(request) => put!(w, 22, request),
             ShardRequest::Decide { transaction, others, clock } => {
@@ -578,6 +588,9 @@ impl Wire for ShardRequest {
                 offer: Wire::read(r)?,
             },
             28 => ShardRequest::QueryVote { transaction: Wire::read(r)? },
+            47 if r.format() >= GATES_SINCE => {
+                ShardRequest::SetGate { transaction: Wire::read(r)?, admitted: Wire::read(r)? }
+            }
             4 => ShardRequest::Validate { transaction: Wire::read(r)? },
             22 => ShardRequest::Draft(Wire::read(r)?),
             5 => ShardRequest::Decide {

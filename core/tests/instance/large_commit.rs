@@ -563,24 +563,106 @@ fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
     assert_eq!(hashes, [hashes[0]; 3]);
 }
 
-/// The small transaction prepares on the second replica set and waits for the table on the first.
-/// The large one has locked the table on the first, and waits for the small one on the second.
+const SMALL: ConnId = ConnId(11);
+const LARGE: ConnId = ConnId(12);
+
+/// Opens a transaction on `conn` of node `at` that inserts the accounts with `keys`.
+fn begin_insert(world: &mut World, at: usize, conn: ConnId, keys: std::ops::Range<u32>) {
+    let (first, last) = (keys.start, keys.end - 1);
+    let insert = format!("begin; insert into account (id) select generate_series({first}, {last})");
+    world.expect(at, conn, &[(&insert, "INSERT 0")]);
+}
+
+/// The small transaction can prepare on the second replica set after the large one has reached the
+/// first.
 #[test]
-fn deadlock_between_a_large_and_a_small_commit_aborts_only_the_small_one() {
-    const SMALL: ConnId = ConnId(11);
-    const LARGE: ConnId = ConnId(12);
+fn large_and_small_commits_on_other_rows_both_succeed() {
     let mut world = world::replica_sets(2);
-    for (conn, keys) in [(SMALL, "1001, 1020"), (LARGE, "2001, 12000")] {
-        world.connect(0, conn);
-        let insert = format!("begin; insert into account (id) select generate_series({keys})");
-        world.expect(0, conn, &[(&insert, "INSERT 0")]);
+    let mut rows = 1_000;
+    for (at, delay_ms) in [(0, 0), (0, 1), (0, 2), (0, 5), (1, 0), (1, 2), (1, 10)] {
+        world.turn_time = 0;
+        world.connect(at, SMALL);
+        world.connect(0, LARGE);
+        begin_insert(&mut world, at, SMALL, rows + 1..rows + 21);
+        begin_insert(&mut world, 0, LARGE, rows + 21..rows + 4_021);
+        rows += 4_020;
+        world.turn_time = MS;
+        world.query(0, LARGE, "commit");
+        world.run(Duration::from_millis(delay_ms));
+        world.query(at, SMALL, "commit");
+        world.run(Duration::from_millis(900));
+        world.assert_received(at, SMALL, "COMMIT");
+        world.assert_received(0, LARGE, "COMMIT");
+        world.disconnect(at, SMALL);
+        world.disconnect(0, LARGE);
     }
-    world.turn_time = MS;
-    world.query(0, LARGE, "commit");
-    world.run(Duration::from_millis(2));
-    world.query(0, SMALL, "commit");
-    world.run(Duration::from_secs(5));
-    world.assert_received(0, SMALL, "40P01");
-    world.assert_received(0, LARGE, "COMMIT");
-    world.expect(0, SMALL, &[("select 'rows:' || count(*) from account", "rows:11000")]);
+    let count = "select 'rows:' || count(*) from account";
+    world.expect(0, ConnId(1), &[(count, &format!("rows:{rows}"))]);
+}
+
+#[test]
+fn small_commits_succeed_between_concurrent_large_ones() {
+    let mut world = world::replica_sets(3);
+    let small = "do 'begin for n in 1..150 loop
+                   insert into account (id) select -g from generate_series(n * 6, n * 6 + 5) g;
+                   commit;
+                 end loop; end'";
+    world.connect(1, SMALL);
+    world.turn_time = MS / 10;
+    world.query(1, SMALL, small);
+    for at in 0..3 {
+        let first = (at + 1) * 100_000;
+        let large = format!(
+            "do 'begin for n in 0..2 loop
+               insert into account (id) select {first} + n * 4500 + generate_series(1, 4500);
+               commit;
+             end loop; end'"
+        );
+        world.connect(at, LARGE);
+        world.query(at, LARGE, &large);
+    }
+    world.run(Duration::from_secs(20));
+    for (at, conn) in [(1, SMALL), (0, LARGE), (1, LARGE), (2, LARGE)] {
+        world.assert_received(at, conn, "CDOZ");
+    }
+}
+
+/// A table stays locked for longer than the timeouts of a prepare, of a transaction in doubt and of
+/// a request. The first transaction commits in one round, and the second has read other rows.
+#[test]
+fn small_commit_outwaits_a_slow_large_one_unless_it_is_canceled() {
+    let mut world = world::replica_sets(2);
+    world.expect(0, ConnId(1), &[("create table other (id int primary key)", "CREATE TABLE")]);
+    world.connect(0, SMALL);
+    let cancel = "select pg_cancel_backend(pid) from pg_stat_activity where query = 'commit'";
+    let mut rows = 1_000;
+    for (read, is_canceled) in
+        [("", false), ("table other", false), ("", true), ("table other", true)]
+    {
+        for slow in 0..2 {
+            begin_insert(&mut world, 0, SMALL, rows + 1..rows + 21);
+            world.expect(0, SMALL, &[(&format!("{read}; select"), "SELECT")]);
+            let state = world.nodes[slow].instance.as_ref().unwrap().state().clone();
+            let shard_tables = |state: &State| {
+                let catalog = &state.replicas.ring.as_ref().unwrap().state.catalog;
+                catalog.databases.relations().map(|table| table.id).collect()
+            };
+            let tables = std::rc::Rc::new(shard_tables(&state.borrow()));
+            state.borrow_mut().replicas.current_leader_state_mut().unwrap().large_commit_lock.0 =
+                std::rc::Rc::downgrade(&tables);
+            world.query(0, SMALL, "commit");
+            world.run(Duration::from_secs(25));
+            assert!(!world.is_ready(0, SMALL), "{:?}", world.response(0, SMALL));
+            if is_canceled {
+                world.expect(0, ConnId(1), &[(cancel, "SELECT 1")]);
+                world.run(Duration::from_secs(1));
+            }
+            drop(tables);
+            world.run(Duration::from_secs(1));
+            world.assert_received(0, SMALL, if is_canceled { "57014" } else { "COMMIT" });
+            rows += if is_canceled { 0 } else { 20 };
+            let count = "select 'rows:' || count(*) from account";
+            world.expect(0, ConnId(1), &[(count, &format!("rows:{rows}"))]);
+        }
+    }
 }

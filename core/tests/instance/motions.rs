@@ -88,8 +88,9 @@ fn colocated_statements_move_no_rows() {
         ("insert into orders select account, -n, amount, note from orders", "INSERT 0 3000"),
         ("delete from orders where n < 0", "DELETE 3000"),
     ] {
+        // Four of the messages close the gates of a commit that may be large.
         let (messages, bytes) = traffic(&mut world, sql, tag);
-        assert!(messages <= 24 && bytes < 3_000, "{sql}: {messages} messages, {bytes} bytes");
+        assert!(messages <= 26 && bytes < 3_000, "{sql}: {messages} messages, {bytes} bytes");
     }
     let (_, bytes) = traffic(&mut world, "select amount from orders", "SELECT 3000");
     assert!(bytes < 20_000, "only one column should be sent: {bytes} bytes");

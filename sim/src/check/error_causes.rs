@@ -21,7 +21,6 @@
 //! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the named row or table | 40001, if the operation can conflict |
 //! | a cycle of waits that the instances have shown | the 40P01 that names it |
-//! | a concurrent write to the table, and a wait of a second at the commit | the 40P01 for a table lock |
 //! | a concurrent write that may have been flushed | a 40001 that says so |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
 //! | a low resource limit | its own errors |
@@ -79,10 +78,6 @@ const ID_TABLE: &str = "of relation \"transaction_ids\"";
 const FROZEN: &str = "the rows are moving";
 /// The message for a statement whose row versions are gone.
 const TOO_OLD: &str = "snapshot too old";
-/// The message for a prepare that has waited in vain for the tables of a large transaction, and the
-/// duration of that wait.
-pub const TABLE_LOCKED: &str = "waited too long for a table lock";
-const PREPARE_WAIT_NS: u64 = 1_000_000_000;
 /// The end of a conflict that names neither the row nor its writer.
 const HIDDEN_WRITER: &str = "\" was changed by another transaction";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
@@ -612,16 +607,6 @@ impl ErrorCauses {
                     && !self.has_flushes =>
             {
                 return None;
-            }
-            // A large transaction locks whole tables, one replica set at a time. It deadlocks with
-            // a writer of other rows that has prepared on one of the later replica sets.
-            Claim::Other
-                if error.contains(TABLE_LOCKED)
-                    && overlaps_write
-                    && self.has_several_sets
-                    && request.until_ns - request.sent_ns >= PREPARE_WAIT_NS =>
-            {
-                return Some(Waiver::Timeout);
             }
             Claim::Move => return self.cause_of_move(request, participants),
             Claim::Loss => {

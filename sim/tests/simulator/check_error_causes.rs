@@ -239,17 +239,13 @@ fn replica_set_is_unreachable_while_the_links_to_all_its_members_are_down() {
 }
 
 #[test]
-fn timeout_for_a_table_lock_needs_a_long_wait_and_a_writer_of_that_table() {
+fn timeout_for_a_table_lock_is_not_explained_by_a_writer_of_that_table() {
     let causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
     let insert = |batch| Op::BatchInsert { batch, rows: 2 };
-    let is_explained = |other, waited_ns| {
-        let timeout = failed(5, insert(1), &format!("40P01 {TABLE_LOCKED}"));
-        let mut requests = records(&[done(5, other), timeout]);
-        requests[1].until_ns = requests[1].sent_ns + waited_ns;
-        ErrorCauses { requests, ..causes.clone() }.check().is_ok()
-    };
-    assert!(is_explained(insert(2), SECOND_NS));
-    assert!(!is_explained(insert(2), SECOND_NS - 1) && !is_explained(WRITE, SECOND_NS));
+    let timeout = failed(5, insert(1), "40P01 waited too long for a table lock");
+    let mut requests = records(&[done(5, insert(2)), timeout]);
+    requests[1].until_ns = requests[1].sent_ns + SECOND_NS;
+    assert!(ErrorCauses { requests, ..causes }.check().is_err());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The volatile state of a replica set's leader. None of it needs to survive a leader change.
 
 pub mod drain;
+pub mod gates;
 pub mod migration;
 pub mod throttle;
 
@@ -11,6 +12,7 @@ use basalt_base::{TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
 use self::drain::Drain;
+use self::gates::Gates;
 use self::migration::MigrationState;
 use crate::txn::message::SnapshotCoverage;
 
@@ -22,6 +24,7 @@ pub struct LeaderState {
     pub deadlocks: DeadlockDetectorState,
     pub freezes: CommitFreezes,
     pub large_commit_lock: LockedTables,
+    pub gates: Gates,
     pub migration: MigrationState,
     /// The wait for open transactions that precedes a planned end of this term, if one has begun.
     pub resignation: Option<Drain>,

@@ -57,6 +57,7 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{not_repeatable, read_conflict};
 
+use super::gates::{self, PrepareRound, is_delayed};
 use super::one_round::{self, Votes, expects_final_vote};
 use super::outcomes::{self, CommitDecision};
 use super::unsent_writes::UnsentWrites;
@@ -108,7 +109,6 @@ async fn prepare_and_decide(
     check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().env.leader_wait_deadline();
     let is_large = instance.borrow().may_be_large(transaction);
     let writers = writers_of(transaction);
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
@@ -125,9 +125,18 @@ async fn prepare_and_decide(
     };
     let offer = instance.borrow().one_round_offer(transaction, &writers, unsent, check);
     if let Some((offer, primary)) = offer.zip(primary).filter(|_| interrupt.reason().is_none()) {
-        // An interrupt cannot stop this step, because it may already have committed.
-        let votes =
-            one_round::prepare(instance, transaction, primary, &offer, unsent, deadline).await;
+        // An interrupt must not drop this step, because it may already have committed.
+        let mut deadline = instance.borrow().env.leader_wait_deadline();
+        let votes = one_round::prepare(
+            instance,
+            transaction,
+            primary,
+            &offer,
+            unsent,
+            &mut deadline,
+            interrupt,
+        )
+        .await;
         assert!(unsent.is_empty(), "a participant has voted without its writes or locks");
         return follow_votes(instance, transaction, primary, votes, deadline, check, interrupt)
             .await;
@@ -139,9 +148,7 @@ async fn prepare_and_decide(
                 .await;
     }
     assert!(ready.is_err() || unsent.is_empty(), "a participant lacks its writes or locks");
-    // A large transaction gets the full timeout for each phase.
-    let deadline = (!is_large).then_some(deadline);
-    decide(instance, transaction, primary, ready, deadline, check, interrupt).await
+    decide(instance, transaction, primary, ready, check, interrupt).await
 }
 
 /// Ends a transaction whose participants were all asked for final votes until `deadline`.
@@ -177,24 +184,22 @@ pub async fn follow_votes(
         Votes::Conditional(readers) => {
             let readers: Vec<_> = readers.into_iter().map(|group| (group, true)).collect();
             let unsent = &UnsentWrites::default();
-            let valid = validate_prepared(instance, transaction, &readers, unsent, deadline);
+            let valid = validate_prepared(instance, transaction, &readers, unsent);
             let ready =
                 unless_interrupted(interrupt, valid).await.unwrap_or_else(|| interrupt.check());
-            decide(instance, transaction, Some(primary), ready, Some(deadline), check, interrupt)
-                .await
+            decide(instance, transaction, Some(primary), ready, check, interrupt).await
         }
     }
 }
 
 /// Runs the second phase of the commit, after a first one with the result `ready`. `primary` is
-/// `None` if the transaction has not written. Without a `deadline`, the phase gets the full
-/// timeout.
+/// `None` if the transaction has not written. Each phase gets the full timeout, because the first
+/// lasts as long as any large commit that it includes or waits for.
 async fn decide(
     instance: &InstanceHandle,
     transaction: &Transaction,
     primary: Option<GroupId>,
     ready: SqlResult<()>,
-    deadline: Option<Mono>,
     check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
@@ -217,7 +222,7 @@ async fn decide(
     others.retain(|group| *group != primary);
     let request =
         ShardRequest::Decide { transaction: transaction.id(), others, clock: transaction.clock() };
-    let deadline = deadline.unwrap_or_else(|| instance.borrow().env.leader_wait_deadline());
+    let deadline = instance.borrow().env.leader_wait_deadline();
     ask_primary(instance, transaction, primary, request, deadline).await
 }
 
@@ -267,20 +272,15 @@ pub async fn prepare(
     unsent: &UnsentWrites,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().env.leader_wait_deadline();
     let mut readers = transaction.participants();
     readers.retain(|(group, _)| !writers.contains(group));
     let ready = async {
         if let Some(primary) = primary {
             let unsettled =
-                prepare_writers(instance, transaction, writers, primary, unsent).await?;
+                prepare_writers(instance, transaction, writers, primary, unsent, interrupt).await?;
             readers.extend(unsettled.into_iter().map(|group| (group, true)));
         }
-        // A large transaction gets the full timeout for each phase.
-        let is_large = instance.borrow().may_be_large(transaction);
-        let deadline =
-            if is_large { instance.borrow().env.leader_wait_deadline() } else { deadline };
-        validate_prepared(instance, transaction, &readers, unsent, deadline).await
+        validate_prepared(instance, transaction, &readers, unsent).await
     };
     unless_interrupted(interrupt, ready).await.unwrap_or_else(|| interrupt.check())
 }
@@ -292,8 +292,8 @@ async fn validate_prepared(
     transaction: &Transaction,
     readers: &[(GroupId, bool)],
     unsent: &UnsentWrites,
-    deadline: Mono,
 ) -> SqlResult<()> {
+    let deadline = instance.borrow().env.leader_wait_deadline();
     validate(instance, transaction, readers, unsent, deadline)
         .await
         .map_err(|error| if error.is_statement_outdated() { not_repeatable(error) } else { error })
@@ -306,21 +306,13 @@ async fn prepare_writers(
     writers: &[GroupId],
     primary: GroupId,
     unsent: &UnsentWrites,
+    interrupt: &Interrupt,
 ) -> SqlResult<Vec<GroupId>> {
-    // Returns the replica set if it has read or locked rows that it did not write.
-    let prepare = async |group: GroupId, deadline: Mono| {
-        let request = ShardRequest::Prepare {
-            transaction: transaction.progress(group),
-            primary,
-            offer: None,
-        };
-        match call_shard(instance, group, unsent.attach_to(group, request), deadline).await {
-            RpcOutcome::Response(ResponseKind::Prepared { has_read, clock, changes }) => {
-                one_round::observe_vote(transaction, clock, changes);
-                Ok(has_read.then_some(group))
-            }
-            other => Err(outcome_to_error(other)),
-        }
+    // Prepares `groups` at once, after those that are `prepared`.
+    let prepare = async |groups: &[GroupId], prepared: &[GroupId]| {
+        let round =
+            PrepareRound { instance, transaction, primary, offer: None, prepared, interrupt };
+        prepare_together(&round, groups, unsent).await
     };
     // A primary that reports an abort prevents a later prepare by discarding its state of the
     // transaction. It must therefore have that state before another writer can ask.
@@ -336,27 +328,56 @@ async fn prepare_writers(
     let mut readers = Vec::new();
     let is_concurrent = transaction.prepares_concurrently.get();
     if !is_concurrent && instance.borrow().may_be_large(transaction) {
+        // A participant can have a gate only if it knows the transaction.
+        if writers.len() > 1 && unsent.is_empty() {
+            wait::boxed(|| gates::close(instance, transaction.id(), writers)).await?;
+        }
         // Prepare sequentially in a fixed order, because large transactions lock tables and could
         // otherwise deadlock.
-        for (at, group) in writers.iter().enumerate() {
-            let deadline = instance.borrow().env.leader_wait_deadline();
+        for at in 0..writers.len() {
             let keepalives = send_keepalives(instance, transaction, primary, &writers[..at]);
-            let prepared = Box::pin(wait::with_background(prepare(*group, deadline), keepalives));
-            readers.extend(prepared.await?);
+            let prepared = prepare(&writers[at..=at], &[]);
+            readers.extend(Box::pin(wait::with_background(prepared, keepalives)).await?);
         }
         return Ok(readers);
     }
-    let deadline = instance.borrow().env.leader_wait_deadline();
     let last =
         Some(primary).filter(|primary| !is_concurrent && instance.borrow().serves_group(*primary));
-    let first = writers.iter().copied().filter(|group| Some(*group) != last);
-    for prepared in wait::join(first.map(|group| prepare(group, deadline))).await {
-        readers.extend(prepared?);
-    }
+    let first = Vec::from_iter(writers.iter().copied().filter(|group| Some(*group) != last));
+    readers.extend(prepare(&first, &[]).await?);
     if let Some(last) = last {
         // A large prepare validates before it logs its intents, so its reads are checked again.
         let is_large = needs_several_entries(&instance.borrow(), transaction.id());
-        readers.extend(prepare(last, deadline).await?.filter(|_| is_large));
+        readers.extend(prepare(&[last], &first).await?.into_iter().filter(|_| is_large));
+    }
+    Ok(readers)
+}
+
+/// Prepares the transaction of `round` on `groups` at once. Returns those on which it has read or
+/// locked rows that it did not write.
+async fn prepare_together(
+    round: &PrepareRound<'_>,
+    groups: &[GroupId],
+    unsent: &UnsentWrites,
+) -> SqlResult<Vec<GroupId>> {
+    let PrepareRound { instance, transaction, primary, .. } = *round;
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    let prepare = async |group: &GroupId| {
+        let progress = transaction.progress(*group);
+        let request = ShardRequest::Prepare { transaction: progress, primary, offer: None };
+        (*group, call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await)
+    };
+    let mut votes = wait::join(groups.iter().map(prepare)).await;
+    if votes.iter().any(is_delayed) {
+        wait::boxed(|| round.repeat_delayed(&mut votes)).await;
+    }
+    let mut readers = Vec::new();
+    for (group, vote) in votes {
+        let RpcOutcome::Response(ResponseKind::Prepared { has_read, clock, changes }) = vote else {
+            return Err(outcome_to_error(vote));
+        };
+        one_round::observe_vote(transaction, clock, changes);
+        readers.extend(has_read.then_some(group));
     }
     Ok(readers)
 }

@@ -10,7 +10,8 @@
 //! ```
 //! The reads are validated once the tables are locked, so they still hold at the decision. Other
 //! writers of these tables wait. This cannot deadlock, because a large transaction waits for no
-//! other transaction once it has its tables. Readers are not blocked.
+//! other transaction once it has its tables, and first closes [gates](super::gates) if it spans
+//! replica sets. Readers are not blocked.
 //!
 //! A transaction's buffer is read twice, a batch at a time: to check its writes, and to log them. A
 //! copy of all writes would double its memory.
@@ -67,7 +68,7 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// How long the tables stay locked while waiting for a prepared transaction on them, which may
 /// depend on an unreachable replica set. The lock is then released for the same duration so that
 /// others can write.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+pub(super) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a commit of writes in memory waits before it looks again for ranks that are on disk.
 const RANKS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of rows that are checked per turn.

@@ -16,6 +16,7 @@ pub mod coordinator;
 pub mod definitions;
 pub mod delegated;
 pub mod forwarded_write;
+pub mod gates;
 pub mod in_doubt;
 pub mod large_commit;
 pub mod local_commit;

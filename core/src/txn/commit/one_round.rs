@@ -35,12 +35,13 @@ use basalt_base::{
 };
 use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_runtime::Mono;
-use basalt_session::Transaction;
+use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_types::RowWrite;
 
+use super::gates::{PrepareRound, is_delayed};
 use super::unsent_writes::UnsentWrites;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
@@ -82,22 +83,32 @@ pub fn offer(
     Some(OneRoundOffer { writers: writers.to_vec(), catalog })
 }
 
-/// Prepares `transaction` on all writers of `offer` at once.
+/// Prepares `transaction` on all writers of `offer` at once. The `deadline` moves while a writer
+/// waits for a large commit, and only then can `interrupt` end the step.
 pub async fn prepare(
     instance: &InstanceHandle,
     transaction: &Transaction,
     primary: GroupId,
     offer: &OneRoundOffer,
     unsent: &UnsentWrites,
-    deadline: Mono,
+    deadline: &mut Mono,
+    interrupt: &Interrupt,
 ) -> Votes {
     assert!(offer.writers.contains(&primary), "the primary participant is not a writer");
+    let first = *deadline;
     let prepare = async |group: &GroupId| {
         let (progress, offer) = (transaction.progress(*group), Some(offer.clone()));
         let request = ShardRequest::Prepare { transaction: progress, primary, offer };
-        (*group, call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await)
+        (*group, call_shard(instance, *group, unsent.attach_to(*group, request), first).await)
     };
-    collect_votes(transaction, wait::join(offer.writers.iter().map(prepare)).await)
+    let mut votes = wait::join(offer.writers.iter().map(prepare)).await;
+    if votes.iter().any(is_delayed) {
+        let offer = Some(offer);
+        let round =
+            PrepareRound { instance, transaction, primary, offer, prepared: &[], interrupt };
+        *deadline = wait::boxed(|| round.repeat_delayed(&mut votes)).await;
+    }
+    collect_votes(transaction, votes)
 }
 
 /// Records the `votes` of all writers in `transaction`, and [counts](count_votes) them.

@@ -29,9 +29,8 @@ use crate::txn::message::OneRoundOffer;
 use crate::txn::open_transactions::validated_entry;
 use crate::wait::{self, respond_when_committed};
 
-/// How long a prepare waits for write admission, such as a large transaction's table locks. The
-/// wait is bounded because the lock holder may be waiting for this transaction on another replica
-/// set.
+/// How long a prepare waits for write admission, except [behind a large commit](super::gates). The
+/// wait is bounded because the blocker may be waiting for this transaction on another replica set.
 const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prepares a transaction and responds with a yes vote. The vote waits until the prepare entry is
@@ -57,8 +56,12 @@ pub async fn prepare(
     let mut waited = false;
     loop {
         let waiting = wait_until_may_prepare(instance, progress.id, primary, offer, interrupt);
-        if let Err(error) = waiting.await {
-            return ResponseKind::Failed(error);
+        match waiting.await {
+            Ok(true) => {}
+            // The request of a batch cannot be repeated. Its statements will run one by one.
+            Ok(false) if receipt.is_some() => return ResponseKind::Failed(transaction_lost()),
+            Ok(false) => return ResponseKind::PrepareDelayed,
+            Err(error) => return ResponseKind::Failed(error),
         }
         let prepared = log_prepare(&mut instance.borrow_mut(), progress, primary, offer, receipt);
         let error = match prepared {
@@ -148,7 +151,8 @@ fn conditional_vote(state: &State, id: TransactionId, has_read: bool) -> Respons
 }
 
 /// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
-/// and no [global snapshot](crate::txn::snapshots::global_snapshot) holds it back.
+/// and no [global snapshot](crate::txn::snapshots::global_snapshot) holds it back. Returns `false`
+/// if it still waits for a large commit when the other participants need a keepalive.
 ///
 /// # Errors
 /// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
@@ -159,26 +163,31 @@ async fn wait_until_may_prepare(
     primary: GroupId,
     offer: Option<&OneRoundOffer>,
     interrupt: &Interrupt,
-) -> SqlResult<()> {
-    let deadline = instance.borrow().env.now.mono + PREPARE_WAIT_TIMEOUT;
+) -> SqlResult<bool> {
+    let began = instance.borrow().env.now.mono;
+    let keepalive_interval = instance.borrow().env.config.times.in_doubt_timeout / 4;
     let is_primary = primary == instance.borrow().replicas.own_group();
     loop {
         if is_primary {
             write_admission::wait_until_thawed(instance).await;
         }
         if !is_prepare_delayed(&instance.borrow(), id, primary, offer) {
-            return Ok(());
+            return Ok(true);
         }
         interrupt.check()?;
-        if instance.borrow().env.now.mono >= deadline {
+        let waited = instance.borrow().env.now.mono.since(began);
+        let is_queued = instance.borrow_mut().queue_behind_large_commit(id);
+        if is_queued && waited >= keepalive_interval {
+            return Ok(false);
+        } else if !is_queued && waited >= PREPARE_WAIT_TIMEOUT {
             return Err(suspected_deadlock());
         }
         wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
     }
 }
 
-/// Returns whether a table lock, a full log or another replica set's global snapshot keeps the
-/// transaction `id` from preparing.
+/// Returns whether a table lock, a gate, a full log or another replica set's global snapshot keeps
+/// the transaction `id` from preparing.
 fn is_prepare_delayed(
     state: &State,
     id: TransactionId,
@@ -187,6 +196,7 @@ fn is_prepare_delayed(
 ) -> bool {
     let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
     state.admission().is_commit_locked_out(id)
+        || state.is_at_gate(id)
         || state.admission().is_log_full()
         || deciders.iter().any(|group| state.admission().has_freeze_without(*group))
 }

@@ -272,6 +272,7 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
             offer: Some(OneRoundOffer { writers: vec![other], catalog: Some(CatalogVersion(4)) }),
         },
         ShardRequest::QueryVote { transaction: id },
+        ShardRequest::SetGate { transaction: id, admitted: Some([id].into()) },
         ShardRequest::Validate { transaction },
         ShardRequest::Draft(DraftRequest::Fill {
             transaction,
