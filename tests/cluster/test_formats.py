@@ -311,6 +311,10 @@ def test_databases_of_an_incremental_backup_are_restored_one_by_one(version, tmp
             db.execute("DROP DATABASE basalt WITH (FORCE)")
         for name in ("basalt", "annex"):
             basalt("restore", "--from", tmp_path / "history", "--database", name, *sockets(target))
+        with connect(target.live()) as db:
+            paused = "SELECT relname FROM pg_class WHERE 'expiry_paused=true' = ANY (reloptions)"
+            assert db.execute(paused).fetchall() == ([("sample",)] if int(version) >= 4 else [])
+            db.execute("ALTER TABLE IF EXISTS lab.sample RESET (expiry_paused)")
         found = history_answers(target.live())
     # Roles and plugins belong to the cluster.
     shared = [query for query in expected if "pg_authid" in query or "_pico_" in query]

@@ -495,7 +495,8 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(
         cluster.live().admin("ALTER SYSTEM SET log_min_duration_statement = 0;\n")
         cluster.live().admin(f"CREATE DATABASE other OWNER {USER};\n")
         with psycopg.connect(cluster.live().url(), dbname="other", autocommit=True) as other:
-            other.execute("CREATE TABLE s (ends text) WITH (expires_at = 'ends::timestamptz')")
+            expires_at = "to_timestamp(ends::float8)"
+            other.execute(f"CREATE TABLE s (ends text) WITH (expires_at = '{expires_at}')")
             other.execute("INSERT INTO s VALUES ('Private-4')")
             wait_until(
                 lambda: value(other, "SELECT max(last_error) ~ 'Private' FROM basalt_stat_expiry")

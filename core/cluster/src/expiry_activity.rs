@@ -38,6 +38,8 @@ pub enum ExpiryPhase {
     Scanning,
     /// Rows have expired, but their triggers and foreign keys may not have been restored yet.
     WaitingForRestore,
+    /// No rows are deleted until an operator acts. The last error is the text of the alert.
+    Paused,
 }
 
 impl ExpiryPhase {
@@ -46,6 +48,7 @@ impl ExpiryPhase {
             ExpiryPhase::Idle => "idle",
             ExpiryPhase::Scanning => "scanning",
             ExpiryPhase::WaitingForRestore => "waiting for restore",
+            ExpiryPhase::Paused => "paused",
         }
     }
 }
@@ -71,4 +74,4 @@ wire_struct!(ExpiryProgress {
     rows_skipped,
     last_error,
 });
-wire_tags!(ExpiryPhase { Idle = 0, Scanning = 1, WaitingForRestore = 2 });
+wire_tags!(ExpiryPhase { Idle = 0, Scanning = 1, WaitingForRestore = 2, #[since(5)] Paused = 3 });

@@ -28,7 +28,7 @@
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
-//! | [`expiry_activity`] | the progress of row expiry |
+//! | [`expiry_activity`], [`expiry_pause`] | the progress of row expiry, and its pause |
 //! | [`statistics`] | the statistics of statements and of hot buckets |
 //! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
 //! | `testing` | test fixtures |
@@ -53,6 +53,7 @@ pub mod catalog_history;
 pub mod draft;
 pub mod draft_registry;
 pub mod expiry_activity;
+pub mod expiry_pause;
 pub mod feed_position;
 pub mod governor;
 pub mod health;

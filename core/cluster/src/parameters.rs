@@ -60,6 +60,8 @@ pub const COPY_RATE_LIMIT: &str = "copy_rate_limit";
 pub const DEFAULT_PLACEMENT: &str = "default_placement";
 /// Whether a replica set with a witness accepts writes while it cannot store them twice.
 pub const DEGRADED_WRITES: &str = "degraded_writes";
+/// Whether, and [why](crate::expiry_pause), no expired rows are deleted.
+pub const EXPIRY_PAUSED: &str = basalt_types::schema::Expiry::PAUSED;
 /// The megabytes of changes that a replica set keeps for replication slots before it invalidates
 /// the slowest.
 pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
@@ -89,7 +91,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 24] = [
+pub static PARAMETERS: [Parameter; 25] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -149,6 +151,12 @@ pub static PARAMETERS: [Parameter; 24] = [
         ValueKind::Bool,
         "true",
         "Allows a replica set to commit writes with the vote of its arbiter while its other replica is unavailable.",
+    ),
+    parameter(
+        EXPIRY_PAUSED,
+        ValueKind::Choice(&["off", "on", "restore", "clone", "clock"]),
+        "off",
+        "Stops the deletion of expired rows unless it is off. A restore, a clone and a jump of the clock set it to name the cause.",
     ),
     parameter(
         AUTO_OFFLINE_TIMEOUT,

@@ -25,7 +25,7 @@ use basalt_catalog::replication::is_publishable;
 use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{Expiry, TableDef};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,8 +33,9 @@ use crate::bucket_moves::BucketMove;
 use crate::bucket_owners::{BucketOwners, BucketRange};
 use crate::catalog_history::{CatalogChange, apply_change};
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
+use crate::expiry_pause::PauseCause;
 use crate::ring_entry::{Bootstrap, RingEntry};
-use crate::slots::SlotRegistry;
+use crate::slots::{SlotEntry, SlotRegistry};
 use crate::topology::{
     Cluster, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
     ReplicasetState,
@@ -365,7 +366,12 @@ impl RingState {
             }
             RingEntry::RenameCluster { uuid, name } => {
                 if let Some(cluster) = &mut self.cluster {
+                    // Every instance of a clone proposes this entry.
+                    let is_first = cluster.uuid != *uuid;
                     (cluster.uuid, cluster.name) = (*uuid, name.clone());
+                    if is_first {
+                        self.pause_expiry(PauseCause::Clone);
+                    }
                 }
                 Ok(Applied::Done)
             }
@@ -415,6 +421,9 @@ impl RingState {
             }
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
             RingEntry::Slot(entry) => {
+                if *entry == SlotEntry::FinishRestore && self.slots.restore.is_some() {
+                    self.pause_expiry_after_restore();
+                }
                 self.slots.apply(self.applied, entry, &self.catalog).map(done_if)
             }
             RingEntry::SetConfig { key, tier, value } => {
@@ -917,6 +926,9 @@ impl RingState {
         if !tier.is_empty() && !parameter.is_per_tier() {
             let message = format!("parameter \"{key}\" cannot be set for a single tier");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        if key == parameters::EXPIRY_PAUSED {
+            self.format().check_feature(Expiry::PAUSED_FORMAT, "pausing row expiry")?;
         }
         if key == parameters::HOME_LEADER_SESSIONS {
             self.format().check_feature(FormatVersion(4), key)?;

@@ -12,8 +12,11 @@
 //! The scan only proposes rows. Each is deleted by an ordinary `DELETE` that tests the expression
 //! again, so it is harmless if a row has been renewed, its bucket has moved, or a former leader is
 //! still at work. Nothing is stored: a new leader starts a new pass.
+//!
+//! After a restore or a jump of the clock, no passes are made until an operator ends the [pause].
 
 mod delete;
+mod pause;
 mod scan;
 pub mod state;
 mod task;
@@ -24,19 +27,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{SqlResult, TableId};
-use basalt_catalog::replication::SubscriptionScope;
 use basalt_cluster::expiry_activity::{ExpiryPhase, ExpiryProgress};
 use basalt_exec::ScanPosition;
 use basalt_routine::RoutineContext;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, InterruptReason};
-use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::schema::{Expiry, TableDef, TableRef};
 
 use self::delete::Deleter;
 use self::scan::ExpiryScan;
 use self::state::{Pass, TableExpiry};
 use self::task::{STATEMENT_TIMEOUT, Task};
 use crate::engine::InstanceEngine;
+use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
@@ -59,6 +62,7 @@ const TASK_DURATION: Duration = Duration::from_millis(250);
 /// Starts the steps that are due, and interrupts those that must end.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
+    pause::check_clock(instance, state);
     update_tables(state);
     let (expiry, now) = (&mut state.expiry, state.env.now.mono);
     for (id, (interrupt, deadline)) in &expiry.running {
@@ -100,22 +104,19 @@ fn finish(state: &mut State, id: TableId) {
 }
 
 /// Returns whether this instance may delete expired rows. A live copy gets the deletions of its
-/// source, and a clock that the cluster has not confirmed could be days ahead.
+/// source, and a clock that the cluster has not confirmed could be days ahead. A clone is
+/// paused only when its ring gets its identity.
 fn may_delete(state: &State) -> bool {
     let Some(ring) = &state.replicas.ring else { return false };
-    let is_live_copy = ring
-        .state
-        .catalog
-        .databases
-        .subscriptions()
-        .any(|def| def.is_enabled && matches!(def.scope, SubscriptionScope::Cluster { .. }));
+    let own = state.env.identity.as_ref().map(|identity| identity.cluster);
     state.env.phase == Phase::Running
         && state.replicas.caught_up
         && state.replicas.leads_own_group()
         && state.env.clock.is_agreed()
         && !ring.state.is_read_only()
         && ring.state.slots.restore.is_none()
-        && !is_live_copy
+        && !ring.state.follows_source()
+        && ring.state.cluster.as_ref().map(|cluster| cluster.uuid) == own
 }
 
 /// Returns whether this replica set deletes rows of `table`. One copy of a global table is enough.
@@ -160,7 +161,13 @@ fn update_tables(state: &mut State) {
             rows_skipped: 0,
             last_error: None,
         };
-        Rc::new(RefCell::new(TableExpiry { progress, due, pass: None, is_restored: false }))
+        Rc::new(RefCell::new(TableExpiry {
+            progress,
+            due,
+            pass: None,
+            is_restored: false,
+            is_paused: false,
+        }))
     };
     let complete = declared.iter().filter(|id| !databases.is_restoring(**id));
     let expiring = complete.filter_map(|id| databases.table(*id));
@@ -185,18 +192,45 @@ impl Task<'_> {
     async fn run_as_owner(self) -> SqlResult<Duration> {
         let engine = InstanceEngine::new(self.instance.clone());
         let (table, session) = delete::open_session(&engine, self.id)?;
+        if self.follow_pause(&table)? {
+            return Ok(PAUSE_MIN);
+        }
+        // This time precedes any jump that the check for a pause has missed.
+        let checked = self.instance.borrow().expiry.checked_time.ok_or_else(starting)?;
+        let time = checked.wall.since_2000();
         RoutineContext::run(&engine, self.interrupt, session, |context| {
             context.apply_settings();
-            self.take_steps(context, &table)
+            self.take_steps(context, &table, time)
         })
         .await
     }
 
+    /// Returns whether the expiry of `table` is paused, and shows the reason in its progress.
+    fn follow_pause(self, table: &TableDef) -> SqlResult<bool> {
+        let state = &*self.instance.borrow();
+        let reason = pause::describe_pause(state, table)?;
+        let expiry = &mut *self.expiry.borrow_mut();
+        let was_paused = std::mem::replace(&mut expiry.is_paused, reason.is_some());
+        if was_paused || expiry.is_paused {
+            // Release 0.3 lacks the phase, and reports only that rows cannot be deleted.
+            let is_shown =
+                expiry.is_paused && state.replicas.cluster_format() >= Expiry::PAUSED_FORMAT;
+            expiry.progress.phase = if is_shown { ExpiryPhase::Paused } else { ExpiryPhase::Idle };
+            (expiry.pass, expiry.progress.last_error) = (None, reason);
+        }
+        Ok(expiry.is_paused)
+    }
+
     /// Scans and deletes pages of `table` until the pass ends or [`TASK_DURATION`] has elapsed.
-    /// Returns the pause before the next step.
-    fn take_steps(self, context: &mut RoutineContext<'_>, table: &TableRef) -> SqlResult<Duration> {
+    /// A new pass starts at `time`. Returns the pause before the next step.
+    fn take_steps(
+        self,
+        context: &mut RoutineContext<'_>,
+        table: &TableRef,
+        time: i64,
+    ) -> SqlResult<Duration> {
         let (scan, end) = (ExpiryScan::new(table)?, self.now() + TASK_DURATION);
-        let (mut position, started) = self.resume_pass(table, &scan);
+        let (mut position, started) = self.resume_pass(table, &scan, time);
         let deleter = Deleter::new(self, context, table, started)?;
         while !position.done {
             if self.now() >= end {
@@ -226,7 +260,7 @@ impl Task<'_> {
 
     /// Returns the position and the start time of the pass, which is new unless an unfinished one
     /// belongs to this version of `table`.
-    fn resume_pass(self, table: &TableDef, scan: &ExpiryScan) -> (ScanPosition, i64) {
+    fn resume_pass(self, table: &TableDef, scan: &ExpiryScan, time: i64) -> (ScanPosition, i64) {
         let expiry = &mut *self.expiry.borrow_mut();
         expiry.pass.take_if(|pass| pass.version != table.version);
         (expiry.progress.phase, expiry.progress.uses_index) =
@@ -234,7 +268,7 @@ impl Task<'_> {
         let pass = expiry.pass.get_or_insert_with(|| Pass {
             version: table.version,
             position: scan.start(),
-            started: self.instance.borrow().env.now.wall.since_2000(),
+            started: time,
             unexpired: 0,
             skipped: 0,
             has_failed: false,

@@ -8,7 +8,7 @@ use basalt_base::{CatalogVersion, LogIndex, TableId};
 use basalt_catalog::databases::Databases;
 use basalt_cluster::expiry_activity::ExpiryProgress;
 use basalt_exec::ScanPosition;
-use basalt_runtime::Mono;
+use basalt_runtime::{Mono, Now};
 use basalt_session::Interrupt;
 
 /// The row expiry on one instance. It has tables only while the instance leads its replica set.
@@ -26,6 +26,10 @@ pub struct ExpiryState {
     pub(super) running: BTreeMap<TableId, (Rc<Interrupt>, Mono)>,
     /// The time before which no table is due.
     pub(super) next_due: Mono,
+    /// The clocks at the last check for a jump, or `None` until the cluster's time is known.
+    pub(super) checked_time: Option<Now>,
+    /// Whether the cluster's time has jumped ahead, and the ring may not have the pause yet.
+    pub(super) has_unrecorded_jump: bool,
 }
 
 /// The expiry of the local rows of one table.
@@ -37,6 +41,8 @@ pub struct TableExpiry {
     pub(super) pass: Option<Pass>,
     /// Whether it is known that no dump with this table is being restored.
     pub(super) is_restored: bool,
+    /// Whether the last error in `progress` describes a pause.
+    pub(super) is_paused: bool,
 }
 
 /// One scan for expired rows.
@@ -60,7 +66,7 @@ impl ExpiryState {
         self.tables.values().map(|table| table.borrow().progress.clone()).collect()
     }
 
-    /// Returns the number of tables whose expired rows cannot be deleted.
+    /// Returns the number of tables whose expired rows cannot be deleted, also because of a pause.
     pub fn failing_count(&self) -> usize {
         self.tables.values().filter(|table| table.borrow().progress.last_error.is_some()).count()
     }

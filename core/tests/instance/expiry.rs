@@ -127,6 +127,70 @@ fn clock_that_is_ahead_deletes_nothing() {
     world.expect(leader, A, &[(COUNTS, "<1 1 1>")]);
 }
 
+fn has_alert(world: &mut World, text: &str) -> bool {
+    ask(world, Body::Status { request: 1 }).unwrap().contains(text)
+}
+
+fn restart_all(world: &mut World) {
+    (0..world.nodes.len()).for_each(|at| world.kill(at));
+    (0..world.nodes.len()).for_each(|at| world.start(at));
+    world.run(Duration::from_secs(5));
+    world.connect(0, A);
+}
+
+#[test]
+fn jump_of_all_clocks_pauses_expiry_until_the_operator_resumes_it() {
+    for mut world in [replica_sets(1), replica_sets(2), three_instances()] {
+        let set_clocks = |world: &mut World, offset_us| {
+            world.nodes.iter_mut().for_each(|node| node.clock_offset_us = offset_us);
+            world.run(Duration::from_secs(5));
+        };
+        let insert =
+            "insert into s select g, now() + interval '90 days' from generate_series(1, 99) g";
+        world.connect(0, A);
+        world.expect(0, A, &[(SCHEMA, "CREATE TRIGGER"), (insert, "INSERT 0 99")]);
+        let alert = "row expiry is paused because the cluster's time has jumped ahead";
+        set_clocks(&mut world, 3_000_000);
+        assert!(!has_alert(&mut world, alert), "a small correction is no jump");
+        set_clocks(&mut world, 365 * DAY_US);
+        assert!(has_alert(&mut world, alert));
+        // The new processes have not seen the jump.
+        restart_all(&mut world);
+        world.expect(0, A, &[(COUNTS, "<99 0 0>")]);
+        set_clocks(&mut world, 0);
+        world.expect(0, A, &[("update s set ends = now() where id < 10", "UPDATE 9")]);
+        world.run(Duration::from_secs(3));
+        assert!(has_alert(&mut world, alert));
+        let resume = ("alter system reset expiry_paused", "ALTER SYSTEM");
+        world.expect(0, A, &[(COUNTS, "<99 0 0>"), resume]);
+        world.run(Duration::from_secs(3));
+        world.expect(0, A, &[(COUNTS, "<90 9 9>")]);
+        assert!(!has_alert(&mut world, "expir"));
+    }
+}
+
+#[test]
+fn clone_keeps_its_expired_rows_until_the_operator_resumes_expiry() {
+    for mut world in [replica_sets(1), replica_sets(2), three_instances()] {
+        fill(&mut world, 0);
+        (0..world.nodes.len()).for_each(|at| world.kill(at));
+        for node in &mut world.nodes {
+            basalt_core::offline::detach(|operation| node.disk.run(operation).unwrap(), "staging")
+                .unwrap();
+        }
+        world.run(Duration::from_secs(5));
+        (0..world.nodes.len()).for_each(|at| world.start(at));
+        world.run(Duration::from_secs(10));
+        world.connect(0, A);
+        let resume = ("alter system set expiry_paused = off", "ALTER SYSTEM");
+        let cause = ("select last_error from basalt_stat_expiry", "the cluster is a clone");
+        world.expect(0, A, &[(COUNTS, "<3100 0 0>"), cause, resume]);
+        restart_all(&mut world);
+        world.run(Duration::from_secs(5));
+        world.expect(0, A, &[(COUNTS, "<100 3000 3000>")]);
+    }
+}
+
 #[test]
 fn index_spares_the_rows_that_have_not_expired() {
     for (expression, key) in [

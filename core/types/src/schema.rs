@@ -470,6 +470,10 @@ impl Expiry {
     pub const PARAMETER: &str = "expires_at";
     /// The first format in which a table can have an expiry.
     pub const FORMAT: FormatVersion = FormatVersion(4);
+    /// The name of the storage parameter, and of the cluster parameter, that pauses expiry.
+    pub const PAUSED: &str = "expiry_paused";
+    /// The first format in which expiry can be paused.
+    pub const PAUSED_FORMAT: FormatVersion = FormatVersion(5);
 }
 
 /// A foreign key constraint.

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use basalt_core::runtime::Rng;
 
 use super::{Client, Problem, Retries, SECOND_NS, Session};
+use crate::faults::{FaultArea, FaultKind};
 use crate::feature::Feature;
 use crate::plan::Plan;
 
@@ -33,6 +34,8 @@ const RENEW: &str = "update lease set ends = null where id = {id} returning id";
 const PIN: &str = "insert into lease_pin values ({id}) returning id";
 /// The statement that ends the leases to which a wrong clock has given a distant time.
 const END_ALL: &str = "update lease set ends = '-infinity' where ends > now()";
+/// The statement that ends the pause which follows a jump of the cluster's time.
+const RESUME: &str = "alter system reset expiry_paused";
 /// The query for the columns of a [`Census`].
 const READ: &str = "select array(select id from lease)::text, array(select id from lease_part)::text, \
     array(select id from lease_log)::text, array(select id from lease_log where ends is null)::text, \
@@ -96,15 +99,26 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 /// Returns the clients of the fault phase. The last one to finish checks their history.
 pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
     let history = Rc::new(History::default());
+    let has_jumps = (plan.faults.iter()).any(|fault| {
+        fault.kind.area() == FaultArea::Clock || fault.kind == FaultKind::ClockDaysAhead
+    });
     let start = |client: u64| {
         let history = history.clone();
         let rng = rng.fork(&client.to_string());
-        Client::new(plan, Feature::Expiry, rng, move |session| run(session, client, history))
+        Client::new(plan, Feature::Expiry, rng, move |session| {
+            run(session, client, history, has_jumps)
+        })
     };
     (0..CLIENTS).filter(|_| plan.has(Feature::Expiry)).map(start).collect()
 }
 
-async fn run(mut session: Session, client: u64, history: Rc<History>) -> Result<(), Problem> {
+/// Runs one client. `has_jumps` tells whether the plan can make the cluster's time jump.
+async fn run(
+    mut session: Session,
+    client: u64,
+    history: Rc<History>,
+    has_jumps: bool,
+) -> Result<(), Problem> {
     let mut id = client;
     while !session.is_after_faults() {
         use_lease(&mut session, id, &history).await?;
@@ -112,11 +126,11 @@ async fn run(mut session: Session, client: u64, history: Rc<History>) -> Result<
     }
     let Some(history) = Rc::into_inner(history) else { return Ok(()) };
     let mut history = history.into_inner();
-    await_deletions(&mut session, &history).await?;
+    await_deletions(&mut session, &history, has_jumps).await?;
     // The leases that could not be deleted must be tried again.
     session.require(&session.request("delete from lease_pin")).await?;
     history.pinned.clear();
-    await_deletions(&mut session, &history).await
+    await_deletions(&mut session, &history, has_jumps).await
 }
 
 /// Inserts the lease `id`, and then may renew it or refer to it, before or after it has expired.
@@ -168,9 +182,16 @@ async fn send(session: &mut Session, text: &str, id: u64) -> Result<Option<bool>
 }
 
 /// Checks the tables against `history` until no lease is due.
-async fn await_deletions(session: &mut Session, history: &LeaseHistory) -> Result<(), Problem> {
+async fn await_deletions(
+    session: &mut Session,
+    history: &LeaseHistory,
+    has_jumps: bool,
+) -> Result<(), Problem> {
     let mut retries = Retries::default();
     loop {
+        if has_jumps {
+            session.require(&session.request(RESUME)).await?;
+        }
         session.require(&session.request(END_ALL)).await?;
         let census = read_census(session).await?;
         history.check(&census).map_err(|rule| Problem::Violation(format!("{rule}: {census:?}")))?;

@@ -1,14 +1,17 @@
-//! The [expiry](Expiry) of a table's rows: its inheritance by partitions, and its dependency on
-//! columns.
+//! The [expiry](Expiry) of a table's rows: its inheritance by partitions, its dependency on columns
+//! and settings, and the storage parameter that pauses it.
 //!
 //! A partition without an expiry of its own has a copy of its parent's. Changing the expiry thus
 //! locks and redefines every table that it applies to, and no row is deleted under the old one
 //! after the change has committed.
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::deparse::DeparseStyle;
+use basalt_types::index_options::{RelationOption, change_options};
 use basalt_types::schema::{ColumnIndex, Expiry, TableDef};
+use basalt_types::{Datum, SqlType, text_format};
 use bytes::Bytes;
 
 use super::Resolver;
@@ -32,6 +35,54 @@ pub fn expiry_text(table: &TableDef) -> SqlResult<Option<String>> {
         }
         _ => deparse_expr(table, &expr, DeparseStyle::Pretty),
     }))
+}
+
+/// Returns whether the instant that `expr` computes for a row depends on settings such as `TimeZone`
+/// and `DateStyle`. The session that has written the row may then have meant a later one.
+pub fn depends_on_settings(expr: &Expr) -> bool {
+    let mut depends = false;
+    expr.walk(&mut |part| depends |= part.depends_on_session() && !is_same_in_all_sessions(part));
+    depends
+}
+
+/// Returns whether `part`, which is not immutable, is acceptable in an expiry nevertheless.
+fn is_same_in_all_sessions(part: &Expr) -> bool {
+    let is_epoch =
+        |field: &Datum| matches!(field, Datum::Text(name) if name.eq_ignore_ascii_case("epoch"));
+    match part {
+        Expr::Call { function, args } => match function.oid {
+            // These add an interval to a `timestamptz`. The zone only decides the length of a day
+            // or a month.
+            1189 | 1190 | 2549 => true,
+            // `date_trunc` and `make_timestamptz` with the zone as an argument
+            1284 | 3463 => true,
+            // `date_part` and `extract`
+            1171 | 6203 => args[0].as_constant().is_some_and(is_epoch),
+            _ => false,
+        },
+        Expr::Cast { ty, .. } => *ty == SqlType::Interval,
+        _ => false,
+    }
+}
+
+/// Returns whether `table` itself has the parameter [`Expiry::PAUSED`] turned on.
+pub fn is_expiry_paused(table: &TableDef) -> bool {
+    let is_on =
+        |text: &str| matches!(text_format::parse(SqlType::Bool, -1, text), Ok(Datum::Bool(true)));
+    table.options.iter().any(|option| option.name == Expiry::PAUSED && is_on(&option.value))
+}
+
+/// Pauses the expiry that the restored `table` declares, if any, in a cluster with `format`.
+///
+/// # Errors
+/// `0A000` if the format has no pauses.
+pub(super) fn pause_restored(table: &mut TableDef, format: FormatVersion) -> SqlResult<()> {
+    if has_own_expiry(table) {
+        format.check_feature(Expiry::PAUSED_FORMAT, "restoring a table with row expiry")?;
+        let paused = RelationOption { name: Expiry::PAUSED.to_owned(), value: "true".to_owned() };
+        change_options(&mut table.options, &[paused], &[]);
+    }
+    Ok(())
 }
 
 /// Returns the expiry that a table declares with the encoded `expression`.

@@ -90,7 +90,7 @@ pub use definitions::TreeKind;
 pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
 pub use event_triggers::{EventTriggerChange, EventTriggerRequest};
-pub use expiry::{expiry_expr, expiry_text};
+pub use expiry::{depends_on_settings, expiry_expr, expiry_text, is_expiry_paused};
 pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
 pub use functions::{Functions, bound_objects};

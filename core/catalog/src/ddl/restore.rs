@@ -86,7 +86,9 @@ impl Resolver<'_> {
         check_roles(&copier, &view, &original.name)?;
         for table in Vec::from_iter(objects.tables.iter().cloned()) {
             let tier = tier_of(&table).map(|tier| self.local_tier(tier, id)).transpose()?;
-            objects.tables.put(Arc::new(redefined(&table, self.version, tier.as_ref())));
+            let mut table = redefined(&table, self.version, tier.as_ref());
+            super::expiry::pause_restored(&mut table, self.format)?;
+            objects.tables.put(Arc::new(table));
         }
         let def = DatabaseDef { id, name: new.name.clone(), owner, ..original.clone() };
         let mut access = vec![AccessOp::PutAcl { object: AclObject::Database(id), acl }];

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
+use crate::expiry_activity::ExpiryPhase;
 use crate::governor::{CLOCK_TOLERANCE_US, HomeSpread, SPREAD_PERCENT, home_spreads};
 use crate::health::{InDoubtSummary, InstanceHealth, Machine};
 use crate::parameters;
@@ -635,11 +636,17 @@ fn add_load_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
     }
 }
 
-/// Returns an alert for each table whose expired rows cannot be deleted. The error is not quoted,
-/// because it can contain rows.
+/// Returns an alert for each table whose expired rows cannot be deleted, and for each pause. An
+/// error is not quoted, because it can contain rows.
 pub fn expiry_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
-    let failing = activity.expiry.tables.iter().filter(|progress| progress.last_error.is_some());
-    let failing: BTreeSet<_> = failing.map(|progress| progress.table).collect();
+    let (mut pauses, mut failing) = (BTreeSet::new(), BTreeSet::new());
+    for progress in &activity.expiry.tables {
+        match (progress.phase, &progress.last_error) {
+            (ExpiryPhase::Paused, Some(text)) => pauses.extend([text.clone()]),
+            (_, Some(_)) => failing.extend([progress.table]),
+            (_, None) => {}
+        }
+    }
     let databases = &catalog.databases;
     let alert = |id| {
         let (table, database) = (databases.table(id)?, databases.name(databases.database_of(id)?));
@@ -650,5 +657,6 @@ pub fn expiry_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
         );
         Some(Alert::new(AlertSeverity::Risk, text))
     };
-    failing.into_iter().filter_map(alert).collect()
+    let pauses = pauses.into_iter().map(|text| Alert::new(AlertSeverity::Risk, text));
+    pauses.chain(failing.into_iter().filter_map(alert)).collect()
 }

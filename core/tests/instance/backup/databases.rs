@@ -214,3 +214,45 @@ fn interrupted_restore_of_a_database_refuses_late_rows_and_can_be_dropped() {
     target.restore_as(&mut store, "second", None).unwrap();
     assert_eq!(target.dump_of("second"), source.dump_of("basalt"));
 }
+
+#[test]
+fn restored_rows_do_not_expire_until_the_operator_resumes_expiry() {
+    let (mut source, mut store) = (Cluster::empty(2, 61), Store::new());
+    source.run(
+        "create table s (id int primary key, ends timestamptz) with (expires_at = 'ends');
+         create table child (id int references s on delete cascade);
+         create table p (id int, ends timestamptz) partition by hash (id) with (expires_at = 'ends');
+         create table p_all partition of p for values with (modulus 1, remainder 0);
+         insert into s select g, now() + interval '20 s' from generate_series(1, 100) g;
+         insert into child select id from s; insert into p table s",
+    );
+    source.back_up(&mut store, Mode::Full).unwrap();
+    let counts_later = |cluster: &mut Cluster| {
+        cluster.world.run(Duration::from_secs(30));
+        cluster
+            .sql("select (select count(*) from s), (select count(*) from child), count(*) from p")
+    };
+    assert_eq!(counts_later(&mut source), "0 0 0");
+
+    source.restore_as(&mut store, "recovered", None).unwrap();
+    source.run("insert into s values (1, now())");
+    assert_eq!(counts_later(&mut source), "0 0 0", "the other databases are not paused");
+    source.connect("admin", "recovered");
+    assert_eq!(counts_later(&mut source), "100 100 100");
+    let status = crate::controls::ask(&mut source.world, Body::Status { request: 1 }).unwrap();
+    assert!(
+        status.contains("expiry is paused in table public.p of database recovered"),
+        "{status}"
+    );
+    source.run("alter table s reset (expiry_paused)");
+    assert_eq!(counts_later(&mut source), "0 0 100");
+    source.run("alter table p set (expiry_paused = off)");
+    assert_eq!(counts_later(&mut source), "0 0 0");
+
+    let mut target = Cluster::empty(1, 61);
+    target.world.run(Duration::from_secs(30));
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(counts_later(&mut target), "100 100 100");
+    target.run("alter system reset expiry_paused");
+    assert_eq!(counts_later(&mut target), "0 0 0");
+}

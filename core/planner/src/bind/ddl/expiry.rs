@@ -1,7 +1,7 @@
 //! Binding of the storage parameter `expires_at`, which holds the [expiry](Expiry) of a table.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::CreateTableRequest;
+use basalt_catalog::ddl::{CreateTableRequest, depends_on_settings};
 use basalt_expr::function::Body;
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{StorageParameter, parse_expression};
@@ -22,13 +22,17 @@ impl DdlBinder<'_, '_> {
     /// encoded. Returns `None` if there is no such parameter.
     ///
     /// # Errors
-    /// `42804` unless it is a date or timestamp, `42P17` unless it is a function of the row, and
-    /// `0A000` if it needs a user-defined object or the table is temporary.
+    /// `42804` unless it is a date or timestamp, `42P17` unless its instant is a function of the
+    /// row, and `0A000` if it needs a user-defined object or the table is temporary.
     pub(super) fn expiry(
         &mut self,
         parameters: &[StorageParameter],
         table: &CreateTableRequest,
     ) -> SqlResult<Option<Bytes>> {
+        if parameters.iter().any(|(name, _)| name == Expiry::PAUSED) {
+            let format = self.context.catalog.cluster_format();
+            format.check_feature(Expiry::PAUSED_FORMAT, "pausing row expiry")?;
+        }
         let mut texts = parameters.iter().filter(|(name, _)| name == Expiry::PARAMETER);
         let Some((name, text)) = texts.next() else { return Ok(None) };
         if texts.next().is_some() {
@@ -46,7 +50,15 @@ impl DdlBinder<'_, '_> {
         let (bound, calls) = bound.map_err(without_position)?;
         check_expression(&bound, &calls)?;
         let converted = self.exprs.coerce(bound, SqlType::TimestampTz, -1, CastContext::Assignment);
-        Ok(Some(converted?.to_bytes()))
+        let converted = converted?;
+        // The dump of an existing table must still load. Its rows do not expire.
+        if depends_on_settings(&converted) && self.context.checks_function_bodies {
+            let message = "\"expires_at\" must not depend on TimeZone, DateStyle or other settings";
+            return Err(SqlError::new(SqlState::InvalidObjectDefinition, message).with_hint(
+                "Use a timestamptz column, or name the zone, as in value::timestamp AT TIME ZONE 'UTC'.",
+            ));
+        }
+        Ok(Some(converted.to_bytes()))
     }
 }
 

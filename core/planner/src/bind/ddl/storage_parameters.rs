@@ -8,8 +8,8 @@
 //!   WITH (distributed_globally = true)                DISTRIBUTED GLOBALLY
 //! ```
 //!
-//! `expires_at` sets the table's [expiry](super::expiry), and `row_versions` gives it the
-//! [column](ColumnDef::ROW_VERSION) behind `xmin`.
+//! `expires_at` sets the table's [expiry](super::expiry), which `expiry_paused` suspends.
+//! `row_versions` gives it the [column](ColumnDef::ROW_VERSION) behind `xmin`.
 //!
 //! PostgreSQL's own parameters tune its heap and autovacuum, so they are only recorded. Any other
 //! name is rejected, so that a misspelled parameter cannot silently select the default
@@ -47,7 +47,9 @@ pub(super) fn distribution(
             return Err(invalid(format!("parameter \"{name}\" specified more than once")));
         }
     }
-    let is_global = globally.as_deref().map_or(Ok(false), parse_globally)?;
+    let is_global = globally
+        .as_deref()
+        .map_or(Ok(false), |text| parse_boolean("distributed_globally", text))?;
     match (is_global, columns.is_some() || tier.is_some()) {
         (false, false) => Ok(None),
         (true, false) => Ok(Some(DistributedClause::Globally)),
@@ -84,8 +86,13 @@ pub(super) fn heap_options(
     }
     // There is no TOAST table to record its parameters.
     check_parameters(&toast, HEAP)?;
-    // Unlike Basalt's other parameters, `row_versions` is recorded as it is written.
-    let others = own.iter().filter(|option| option.name != ROW_VERSIONS || is_partitioned);
+    // Unlike Basalt's other parameters, these two are recorded as they are written.
+    for option in own.iter().filter(|option| option.name == Expiry::PAUSED) {
+        parse_boolean(&option.name, &option.value)?;
+    }
+    let others = own.iter().filter(|option| {
+        option.name != Expiry::PAUSED && (option.name != ROW_VERSIONS || is_partitioned)
+    });
     check_parameters(&Vec::from_iter(others.cloned()), if is_partitioned { "" } else { HEAP })?;
     Ok(own)
 }
@@ -181,16 +188,16 @@ impl DdlBinder<'_, '_> {
 
 /// Fails with 22023 unless `name` is that of a parameter of PostgreSQL's heap or TOAST table.
 fn check_heap_name(name: &str) -> SqlResult<()> {
-    match name == ROW_VERSIONS || is_heap_parameter(name.strip_prefix("toast.").unwrap_or(name)) {
+    let is_own = [ROW_VERSIONS, Expiry::PAUSED].contains(&name);
+    match is_own || is_heap_parameter(name.strip_prefix("toast.").unwrap_or(name)) {
         true => Ok(()),
         false => Err(invalid(format!("unrecognized parameter \"{name}\""))),
     }
 }
 
-fn parse_globally(text: &str) -> SqlResult<bool> {
-    let value = text_format::parse(SqlType::Bool, -1, text).map_err(|_| {
-        invalid(format!("invalid value for boolean option \"distributed_globally\": {text}"))
-    })?;
+fn parse_boolean(name: &str, text: &str) -> SqlResult<bool> {
+    let value = text_format::parse(SqlType::Bool, -1, text)
+        .map_err(|_| invalid(format!("invalid value for boolean option \"{name}\": {text}")))?;
     Ok(value == Datum::Bool(true))
 }
 
