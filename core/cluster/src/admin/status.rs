@@ -7,7 +7,7 @@ use basalt_runtime::memory::MemoryUse;
 
 use super::ClusterView;
 use super::alerts::{self, Alert};
-use super::text_table::Table;
+use super::text_table::{Table, escape};
 use crate::activity::Activity;
 use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
 
@@ -26,8 +26,9 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
     let instances = view.ring.instances.values().filter(|i| i.is_member());
     let online = instances.clone().filter(|i| i.is_online()).count();
     let total = instances.count();
-    let mut out = format!("cluster      {} ({})\n", cluster.name, cluster.uuid);
-    let mut line = |label: &str, text: String| out.push_str(&format!("{label:<12} {text}\n"));
+    let mut out = format!("cluster      {} ({})\n", escape(&cluster.name), cluster.uuid);
+    let mut line =
+        |label: &str, text: String| out.push_str(&format!("{label:<12} {}\n", escape(&text)));
     line("version", versions(view));
     let has_leader = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
     let when = if has_leader { "" } else { " as of the last ring leader" };
@@ -72,7 +73,7 @@ fn alerts_section(alerts: &[Alert]) -> String {
     if alerts.is_empty() {
         return "Nothing needs attention.\n".to_owned();
     }
-    let line = |alert: &Alert| format!("  {:<7} {}\n", alert.severity.name(), alert.text);
+    let line = |alert: &Alert| format!("  {:<7} {}\n", alert.severity.name(), escape(&alert.text));
     let mut lines: String = alerts.iter().take(ROWS_MAX).map(line).collect();
     if alerts.len() > ROWS_MAX {
         lines += &format!("  and {} more\n", alerts.len() - ROWS_MAX);

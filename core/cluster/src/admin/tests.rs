@@ -94,6 +94,21 @@ fn status_shows_unknown_values_as_dashes() {
 }
 
 #[test]
+fn status_escapes_control_characters_in_names() {
+    let (mut sample, name) = (sample(), "a\n\u{1b}[2J\u{9b}\rb");
+    let lines = status_text(&sample.view(), &Default::default()).lines().count();
+    sample.ring.cluster.as_mut().unwrap().name = name.into();
+    sample.ring.replicasets.values_mut().for_each(|set| set.name = name.into());
+    for instance in sample.ring.instances.values_mut() {
+        (instance.name, instance.version) = (name.into(), name.into());
+    }
+    let text = status_text(&sample.view(), &Default::default());
+    assert!(text.contains(r"instance a\n\u{1b}[2J\u{9b}\rb is Offline"), "{text}");
+    assert!(!text.contains(|c: char| c.is_control() && c != '\n'), "{text:?}");
+    assert_eq!(text.lines().count(), lines);
+}
+
+#[test]
 fn cluster_json_matches_golden_file() {
     let value: serde_json::Value = serde_json::from_str(&cluster_json(&sample().view())).unwrap();
     let text = serde_json::to_string_pretty(&value).unwrap() + "\n";

@@ -1,5 +1,19 @@
 //! Plain-text tables in which each column is as wide as its longest cell.
 
+/// Returns `text` with its control characters escaped, so that a name can neither begin a line nor
+/// send a command to the terminal.
+pub fn escape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            out.extend(character.escape_default());
+        } else {
+            out.push(character);
+        }
+    }
+    out
+}
+
 /// A text table with a header row. Every row has one cell per column.
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -12,7 +26,7 @@ impl Table {
 
     pub fn row(&mut self, cells: Vec<String>) {
         assert_eq!(cells.len(), self.rows[0].len(), "wrong number of cells: {cells:?}");
-        self.rows.push(cells);
+        self.rows.push(cells.iter().map(|cell| escape(cell)).collect());
     }
 
     /// Renders the table with two spaces between columns and no trailing spaces. Empty cells are
