@@ -46,39 +46,41 @@ pub async fn check_registered_address(instance: &InstanceHandle) -> Result<(), B
     while is_replaying() {
         wait::next_turn(instance).await;
     }
-    let holder = {
-        let state = instance.borrow();
-        state.replicas.former_address(&state.env).map(str::to_owned)
-    };
-    match holder {
-        Some(holder) if is_running_elsewhere(instance).await => {
-            Err(BootError::Stop(record_finding(instance, &holder).await))
-        }
-        _ => Ok(()),
+    match find_original(instance).await {
+        Some(holder) => Err(BootError::Stop(record_finding(instance, &holder).await)),
+        None => Ok(()),
     }
 }
 
-/// Returns whether the process at this instance's registered address has the same ID. Another
-/// member can be there if instances have exchanged their addresses.
-async fn is_running_elsewhere(instance: &InstanceHandle) -> bool {
+/// Returns this instance's registered address if another process with the same ID answers there.
+/// Another member can be there if instances have exchanged their addresses.
+async fn find_original(instance: &InstanceHandle) -> Option<String> {
     let (id, timeout) = {
         let env = &instance.borrow().env;
         (env.instance_id(), env.config.times.report * ANSWER_PERIODS)
     };
+    // The ring's only voter commits the end of its log meanwhile. That can register the address of
+    // this process, which then receives its own request.
+    let former_address = || {
+        let state = instance.borrow();
+        state.replicas.former_address(&state.env).map(str::to_owned)
+    };
     let now = || instance.borrow().env.now.mono;
     let mut deadline = now() + timeout;
-    while now() < deadline {
+    while now() < deadline && former_address().is_some() {
         // Every release answers this request with its ID.
         let request = RequestKind::RecoveryFacts;
         match client::call_instance(instance, id, GroupId::RING, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::RecoveryFacts(from, _)) => return from == id,
+            RpcOutcome::Response(ResponseKind::RecoveryFacts(from, _)) => {
+                return former_address().filter(|_| from == id);
+            }
             // The process is still recovering.
             RpcOutcome::Response(_) => deadline = now() + timeout,
             RpcOutcome::NotExecuted | RpcOutcome::Unknown => {}
         }
         wait::pause(instance).await;
     }
-    false
+    None
 }
 
 /// Stops this process, as part of housekeeping, if its peers report that the instance is running
