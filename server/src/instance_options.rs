@@ -55,7 +55,7 @@ impl InstanceOptions {
 ///
 /// With several instances, instance `k` (from 0) adds `k` to each port and stores its data in
 /// `DIR/k`. If no peer is given, the other instances join through instance 0. Its PostgreSQL port
-/// is shared by all of them.
+/// is shared by all of them. The instances that have joined a cluster are peers of the others.
 ///
 /// # Errors
 /// Fails if a port would exceed 65535.
@@ -115,8 +115,17 @@ fn instance_options(
             Ok(own_address(options, count, peer)?.unwrap_or_else(|| peer.clone()).to_string())
         })
         .collect::<Result<Vec<String>>>()?;
-    if peers.is_empty() && k > 0 {
-        peers.push(advertised.to_string());
+    let is_first_start = !holds_instance(&data_dir);
+    for other in (0..count).filter(|other| *other != k) {
+        let is_member = holds_instance(&options.data_dir.join(other.to_string()));
+        // An instance without data must not bootstrap beside the members of a cluster. And members
+        // have no other way to find each other after the process has changed its address.
+        let is_peer =
+            is_member && (is_first_start || other < k) || other == 0 && options.peers.is_empty();
+        let sibling = advertised.with_port_offset(other)?.to_string();
+        if is_peer && !peers.contains(&sibling) {
+            peers.push(sibling);
+        }
     }
     let instance_name = options.instance_name.as_ref().map(|name| match several {
         true => format!("{name}_{k}"),
@@ -399,6 +408,26 @@ mod tests {
             let options = options(&[("data-dir", path), ("cores", cores)]);
             assert_eq!(Vec::from_iter(unstarted_instances(&options)), expected);
         }
+    }
+
+    #[test]
+    fn members_in_the_process_are_peers_of_its_other_instances() {
+        let peers = |members: &[&str], peer: &str| {
+            let directory = tempfile::tempdir().unwrap();
+            for holder in members.iter().map(|name| directory.path().join(name)) {
+                std::fs::create_dir_all(&holder).unwrap();
+                std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
+            }
+            let path = directory.path().to_str().unwrap();
+            let flags =
+                [("data-dir", path), ("cores", "0-2"), ("advertise", "a:1"), ("peer", peer)];
+            let all = for_server(&options(&flags)).unwrap();
+            Vec::from_iter(all.iter().map(|one| one.instance.peers.join(" ")))
+        };
+        assert_eq!(peers(&["1"], ""), ["a:2", "a:1", "a:1 a:2"]);
+        assert_eq!(peers(&["0", "1", "2"], "b:1"), ["b:1", "b:1 a:1", "b:1 a:1 a:2"]);
+        // New processes agree on a founder only if their lists are equal.
+        assert_eq!(peers(&[], "a:1,b:1"), ["a:1 b:1"; 3]);
     }
 
     #[test]

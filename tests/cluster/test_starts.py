@@ -1,7 +1,11 @@
 """Restarts of a process with other addresses, cores or directories."""
 
+import shutil
+
 import pytest
 
+from tests.cluster.test_operations import two_cores
+from tests.cluster.test_tls import Authority
 from tests.harness.cluster import Cluster, free_ports
 from tests.harness.replication import wait_for
 
@@ -24,6 +28,43 @@ def test_only_instance_restarts_at_its_new_address(change, end):
             node.wait_ready()
             wait_for(lambda: address in cluster.command("status"))
             getattr(node, end)()
+        node.start()
+        node.wait_ready()
+        assert node.value("SELECT count(*) FROM t") == "100"
+
+
+def process_with_two_instances():
+    cluster = Cluster(1)
+    cluster.nodes[0].use_cores(two_cores())
+    return cluster
+
+
+def test_process_without_its_first_directory_bootstraps_no_cluster():
+    with process_with_two_instances() as cluster:
+        node = cluster.live()
+        cluster.wait_balanced()
+        node.stop()
+        shutil.rmtree(node.directory / "0")
+        node.log.write_text("")
+        node.start()
+        wait_for(lambda: "cluster without a majority" in node.log.read_text(), seconds=30)
+        assert not node.health()["ready"] and not (node.directory / "0/identity").exists()
+
+
+@pytest.mark.needs("openssl")
+def test_instances_of_a_process_find_each_other_at_a_new_address_with_tls(tmp_path):
+    certificate, key = tmp_path / "server.pem", tmp_path / "server.key"
+    authority = Authority(tmp_path, "trusted")
+    authority.sign(certificate, key)
+    with process_with_two_instances() as cluster:
+        node = cluster.live()
+        cluster.wait_balanced()
+        node.admin(FILL)
+        node.stop()
+        node.port, absent = free_ports(2, 2)
+        node.peer = f"127.0.0.1:{absent}"
+        node.flags += ["--advertise", f"localhost:{node.port}", "--tls-ca", authority.certificate]
+        node.flags += ["--tls-cert", certificate, "--tls-key", key]
         node.start()
         node.wait_ready()
         assert node.value("SELECT count(*) FROM t") == "100"
