@@ -24,6 +24,9 @@ const SPIN: Duration = Duration::from_micros(20);
 /// that was created with one instance per core.
 const INSTANCE_DIRS_MAX: usize = 256;
 
+/// The file that marks the directory of an expelled instance.
+const EXPELLED_FILE: &str = "expelled";
+
 /// The configuration of one instance in this process.
 #[derive(Clone, Debug)]
 pub struct InstanceOptions {
@@ -235,7 +238,8 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
 ///
 /// # Errors
 /// Fails if release 0.1 has written it. Also fails if it has the single-instance layout and several
-/// instances are requested, or the reverse, because the existing data would not be found.
+/// instances are requested, or the reverse, or if it has more instances than are requested, because
+/// the existing data would not be found.
 pub fn check_data_directory(options: &ServerOptions) -> Result<()> {
     let identity = instance_directories(&options.data_dir)
         .find_map(|directory| std::fs::read(directory.join(basalt_core::IDENTITY_FILE)).ok());
@@ -251,11 +255,19 @@ pub fn instance_directories(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     std::iter::once(data_dir.to_owned()).chain(numbered).filter(|path| holds_instance(path))
 }
 
-/// Returns the directories of the instances that an earlier start with more cores has created.
-pub fn unstarted_instances(options: &ServerOptions) -> impl Iterator<Item = PathBuf> {
-    let count = options.cores.len();
-    let unused = (count..INSTANCE_DIRS_MAX).map(|k| options.data_dir.join(k.to_string()));
-    unused.filter(move |path| count > 1 && holds_instance(path))
+/// Records in `directory` that its instance was expelled, so that `--cores` may omit it. The record
+/// is a copy of the identity, and therefore does not apply to a later instance in that directory.
+pub fn record_expulsion(directory: &Path) {
+    let identity = directory.join(basalt_core::IDENTITY_FILE);
+    if let Err(error) = std::fs::copy(identity, directory.join(EXPELLED_FILE)) {
+        tracing::warn!(%error, "could not record the expulsion in the data directory");
+    }
+}
+
+/// Returns whether `directory` holds an instance that is not known to be expelled.
+fn holds_member(directory: &Path) -> bool {
+    let read = |name| std::fs::read(directory.join(name)).ok();
+    read(basalt_core::IDENTITY_FILE).is_some_and(|identity| Some(identity) != read(EXPELLED_FILE))
 }
 
 fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
@@ -276,6 +288,15 @@ fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
         bail!(
             "data directory {dir_name} holds one instance per core (for example in {dir_name}/{k}): \
              use the same --cores as before, or --data-dir {dir_name}/{k} to run only that instance"
+        );
+    }
+    let mut omitted = count..INSTANCE_DIRS_MAX;
+    if let Some(k) = omitted.rfind(|k| holds_member(&data_dir.join(k.to_string()))) {
+        bail!(
+            "data directory {dir_name} holds an instance in {dir_name}/{k}, but --cores specifies \
+             only {count}, so its rows would be unavailable: start with {} cores and expel the \
+             surplus instances, or remove their directories if they have been expelled",
+            k + 1
         );
     }
     Ok(())
@@ -396,18 +417,21 @@ mod tests {
     }
 
     #[test]
-    fn instances_beyond_the_list_of_cores_are_found() {
+    fn list_of_cores_may_omit_only_expelled_instances() {
         let directory = tempfile::tempdir().unwrap();
         let holders = ["0", "1", "2"].map(|name| directory.path().join(name));
         for holder in &holders {
             std::fs::create_dir_all(holder).unwrap();
             std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
         }
-        for (cores, expected) in [("0-1", &holders[2..]), ("0-2", &[])] {
-            let path = directory.path().to_str().unwrap();
-            let options = options(&[("data-dir", path), ("cores", cores)]);
-            assert_eq!(Vec::from_iter(unstarted_instances(&options)), expected);
-        }
+        let path = directory.path().to_str().unwrap();
+        let start = |cores| for_server(&options(&[("data-dir", path), ("cores", cores)]));
+        assert!(start("0-2").is_ok());
+        assert!(start("0-1").unwrap_err().to_string().contains("start with 3 cores"));
+        record_expulsion(&holders[2]);
+        assert!(start("0-1").is_ok());
+        std::fs::write(holders[2].join(basalt_core::IDENTITY_FILE), "y").unwrap();
+        assert!(start("0-1").is_err());
     }
 
     #[test]

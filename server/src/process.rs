@@ -21,7 +21,7 @@ use tokio::sync::{mpsc as channel, watch};
 
 use crate::allocator;
 use crate::audit::AuditFile;
-use crate::instance_options::InstanceOptions;
+use crate::instance_options::{InstanceOptions, record_expulsion};
 
 /// Maximum time for the instances to transfer leadership and shut down, after their drain timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +73,7 @@ impl Process {
             let (send_bound, bound) = mpsc::channel();
             let (core, reactor, tls) = (options.core, options.reactor, tls.cloned());
             let config = ThreadConfig { name, core, data_dir, reactor, tls };
-            let audit = audit.cloned();
+            let (audit, directory) = (audit.cloned(), options.data_dir.clone());
             let make = move |bound: &BoundAddresses, seed| {
                 let _ = send_bound.send(bound.clone());
                 let plugins = ServerLoader::new(options.share_dir, &options.data_dir);
@@ -85,6 +85,9 @@ impl Process {
             };
             let sender = sender.clone();
             let on_exit = move |outcome| {
+                if matches!(outcome, Ok(StopReason::Expelled)) {
+                    record_expulsion(&directory);
+                }
                 let _ = sender.send(outcome);
             };
             starting.push((InstanceThread::spawn(config, neighbors, make, on_exit)?, bound));

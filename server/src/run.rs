@@ -31,12 +31,6 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
     let load_rules = |path| hba::load(path, options.tls.clone());
     let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
     instance_options::check_data_directory(options)?;
-    for directory in instance_options::unstarted_instances(options) {
-        tracing::warn!(
-            directory = %directory.display(),
-            "--cores is too short to start this instance; unless it was expelled, its rows may be unavailable"
-        );
-    }
     let bootstraps = instance_options::bootstraps_cluster(options)?;
     let file = SecretFile::for_server(options, bootstraps)?;
     let secret_file = file.local_copy.clone();

@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from tests.cluster.test_operations import two_cores
+from tests.cluster.test_shared_links import processes
 from tests.cluster.test_tls import Authority
 from tests.harness.cluster import Cluster, free_ports
 from tests.harness.replication import wait_for
@@ -66,5 +67,32 @@ def test_instances_of_a_process_find_each_other_at_a_new_address_with_tls(tmp_pa
         node.flags += ["--advertise", f"localhost:{node.port}", "--tls-ca", authority.certificate]
         node.flags += ["--tls-cert", certificate, "--tls-key", key]
         node.start()
+        node.wait_ready()
+        assert node.value("SELECT count(*) FROM t") == "100"
+
+
+def test_list_of_cores_is_shortened_only_after_an_expulsion():
+    with processes(1, 1, cores=3) as cluster:
+        node = cluster.live()
+        cluster.wait_balanced()
+        node.admin(FILL)
+        last = node.value(
+            "SELECT replicaset_name FROM _pico_instance JOIN _pico_peer_address USING (raft_id) "
+            f"WHERE address = '127.0.0.1:{node.port + 2}'"
+        )
+
+        def restart(cores):
+            node.stop()
+            node.flags = ["--cores", cores]
+            node.start()
+
+        restart("0-1")
+        assert node.process.wait(10) == 1 and "start with 3 cores" in node.log.read_text()
+        restart("0-2")
+        node.wait_ready()
+        cluster.wait_online(3)
+        cluster.command("expel", "--replicaset", last)
+        wait_for(lambda: "an instance was expelled" in node.log.read_text())
+        restart("0-1")
         node.wait_ready()
         assert node.value("SELECT count(*) FROM t") == "100"
