@@ -293,6 +293,7 @@ impl Instance {
         crate::verify::scrub::advance(&self.state);
         memory_limits::advance(&mut self.state.borrow_mut());
         log_compaction::advance(&self.state);
+        crate::membership::memory_file::advance(&self.state);
         peer_file_update::advance(&self.state);
         duplicates::advance(&self.state);
         upgrade::advance(&self.state);

@@ -128,4 +128,5 @@ pub use crate::message::Msg;
 pub use config::{ColdLimits, Config, Limits, Times};
 pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
 pub use instance::Instance;
+pub use membership::memory_file::FILE as MEMORY_FILE;
 pub use membership::shutdown_file::FILE as SHUTDOWN_FILE;

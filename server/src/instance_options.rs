@@ -69,7 +69,23 @@ pub fn for_server(
     let count = options.cores.len().max(1);
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
     let host = Host { machine: machine::detect(), has_tls: options.tls.is_some() };
-    (0..count).map(|k| instance_options(options, k, host, spin, secrets.clone())).collect()
+    let needs = Vec::from_iter((0..count).map(|k| needed_memory(&options.data_dir, k, count)));
+    let defaults = machine::default_limits(host.machine, available_cores(), &needs);
+    let limits = defaults.into_iter().map(|default| options.memory_bytes.unwrap_or(default));
+    let configure = |(k, memory)| instance_options(options, k, host, memory, spin, secrets.clone());
+    limits.enumerate().map(configure).collect()
+}
+
+/// Returns the directory of the instance `k` of `count`, if all of them together have `shared`.
+fn own_directory(shared: &Path, k: usize, count: usize) -> PathBuf {
+    if count > 1 { shared.join(k.to_string()) } else { shared.to_owned() }
+}
+
+/// Returns the memory limit, in bytes, that the instance `k` of `count` has recorded as necessary
+/// for its data, or 0 if it has recorded none.
+fn needed_memory(data_dir: &Path, k: usize, count: usize) -> u64 {
+    let path = own_directory(data_dir, k, count).join(basalt_core::MEMORY_FILE);
+    std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// Returns whether the server bootstraps a new cluster when its data directory is empty, which is
@@ -87,6 +103,7 @@ fn instance_options(
     options: &ServerOptions,
     k: usize,
     host: Host,
+    memory: u64,
     spin: Duration,
     secrets: watch::Receiver<Secrets>,
 ) -> Result<InstanceOptions> {
@@ -101,11 +118,7 @@ fn instance_options(
         None => client_address(&pg_listen, &address),
     };
     let http_listen = options.http_listen.with_port_offset(k)?;
-    let own_directory = |shared: &PathBuf| match several {
-        true => shared.join(k.to_string()),
-        false => shared.clone(),
-    };
-    let data_dir = own_directory(&options.data_dir);
+    let data_dir = own_directory(&options.data_dir, k, count);
     let admin_socket = match &options.admin_sock {
         Some(path) if several => PathBuf::from(format!("{}.{k}", path.display())),
         Some(path) => path.clone(),
@@ -134,9 +147,7 @@ fn instance_options(
         true => format!("{name}_{k}"),
         false => name.clone(),
     });
-    let default_memory = || machine::default_memory(host.machine, available_cores(), count);
-    let limits =
-        basalt_core::Limits::for_memory(options.memory_bytes.unwrap_or_else(default_memory));
+    let limits = basalt_core::Limits::for_memory(memory);
     let reactor = reactor::Config {
         listen: listen.to_string(),
         // With port 0, the reactor advertises the address that it binds.
@@ -177,7 +188,7 @@ fn instance_options(
     Ok(InstanceOptions {
         number: k,
         data_dir,
-        wal_dir: options.wal_dir.as_ref().map(own_directory),
+        wal_dir: options.wal_dir.as_ref().map(|shared| own_directory(shared, k, count)),
         address,
         core: options.cores.get(k).copied(),
         share_dir: options.share_dir.clone(),

@@ -54,11 +54,37 @@ fn limit_files(root: &Path, groups: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the default memory limit, in bytes, of each of `instances` on a machine with `cores`.
+/// Returns the default memory limit, in bytes, of each instance of a process on a machine with
+/// `cores`. `needs` has the limit that the data of each instance needs, or 0 if that is unknown.
+///
+/// An instance that needs more than an equal share gets it at the expense of the others, and then
+/// from the reserve, of which a tenth of the machine always remains.
+pub fn default_limits(machine: Option<Machine>, cores: usize, needs: &[u64]) -> Vec<u64> {
+    let share = default_memory(machine, cores, needs.len());
+    let Some(Machine { memory, .. }) = machine else { return vec![share; needs.len()] };
+    let needs = || needs.iter().map(|need| (*need).min(memory));
+    let large = || needs().filter(|need| *need > share);
+    let (large_bytes, small_count) = (large().sum::<u64>(), needs().len() - large().count());
+    let left = (memory / 3 * 2).saturating_sub(large_bytes) / small_count.max(1) as u64;
+    let lowered = (left / MEMORY_STEP * MEMORY_STEP).clamp(MEMORY_STEP, share);
+    let small_bytes: u64 =
+        needs().filter(|need| *need <= share).map(|need| need.max(lowered)).sum();
+    let room = (memory / 10 * 9).saturating_sub(small_bytes);
+    let limit = |need: u64| {
+        if need <= share {
+            return need.max(lowered);
+        }
+        let fitting = u128::from(need) * u128::from(room) / u128::from(large_bytes);
+        u64::try_from(fitting).unwrap_or(need).clamp(share, need)
+    };
+    needs().map(limit).collect()
+}
+
+/// Returns the equal share of memory, in bytes, of each of `instances` on a machine with `cores`.
 ///
 /// An instance gets the share of its core, so that the other cores can run instances too. A third
 /// of the memory is left for fragmentation, the page cache and other processes.
-pub fn default_memory(machine: Option<Machine>, cores: usize, instances: usize) -> u64 {
+fn default_memory(machine: Option<Machine>, cores: usize, instances: usize) -> u64 {
     let Some(machine) = machine else { return MEMORY_FALLBACK };
     let share = |count: usize| machine.memory / 3 * 2 / count.max(1) as u64;
     let bytes = share(cores).max(MEMORY_FALLBACK).min(share(instances));
@@ -81,6 +107,22 @@ mod tests {
         assert_eq!(megabytes(512, 8, 1), 320);
         assert_eq!(megabytes(50, 1, 1), 64);
         assert_eq!(default_memory(None, 2, 1), 1 << 30);
+    }
+
+    #[test]
+    fn default_covers_the_data_while_the_machine_has_room() {
+        let megabytes = |memory: u64, needs: &[u64]| {
+            let machine = Some(Machine { id: 1, memory: memory << 20 });
+            let needs = Vec::from_iter(needs.iter().map(|need| need << 20));
+            Vec::from_iter(default_limits(machine, needs.len(), &needs).iter().map(|at| at >> 20))
+        };
+        assert_eq!(megabytes(300, &[40, 0]), [64, 64]);
+        assert_eq!(megabytes(300, &[150, 0]), [150, 64]);
+        assert_eq!(megabytes(300, &[5_000, 0]), [206, 64]);
+        assert_eq!(
+            megabytes(24 << 10, &[10 << 10, 3 << 10, 0, 0]),
+            [10 << 10, 3 << 10, 2 << 10, 2 << 10]
+        );
     }
 
     #[test]

@@ -45,9 +45,10 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
         instance.reactor.access_rules = text;
     }
     let audit = options.audit.as_deref().map(AuditFile::open).transpose()?;
-    if let Some(first) = all.first() {
+    for run in all.chunk_by(|a, b| a.instance.limits.memory == b.instance.limits.memory) {
         tracing::info!(
-            megabytes = first.instance.limits.memory >> 20,
+            megabytes = run[0].instance.limits.memory >> 20,
+            instances = run.len(),
             is_default = options.memory_bytes.is_none(),
             "set the memory limit of each instance; --memory changes it"
         );

@@ -1,10 +1,13 @@
 """Restarts of a process with other addresses, cores or directories."""
 
+import os
+import shlex
 import shutil
 
+import psycopg
 import pytest
 
-from tests.cluster.test_operations import two_cores
+from tests.cluster.test_operations import load_megabytes, two_cores
 from tests.cluster.test_shared_links import processes
 from tests.cluster.test_tls import Authority
 from tests.harness.cluster import Cluster, free_ports
@@ -96,3 +99,32 @@ def test_list_of_cores_is_shortened_only_after_an_expulsion():
         restart("0-1")
         node.wait_ready()
         assert node.value("SELECT count(*) FROM t") == "100"
+
+
+@pytest.mark.needs("unshare")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs a mount namespace")
+def test_default_memory_still_holds_the_rows_when_a_core_is_added(tmp_path):
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    node.use_cores(two_cores())
+    cores, node.flags, node.instances = node.flags, [], 1
+    # The server alone sees a machine with 300 MB.
+    (tmp_path / "meminfo").write_text("MemTotal: 307200 kB\n")
+    mount = f"mount --bind {shlex.quote(str(tmp_path))}/meminfo /proc/meminfo"
+    script = shlex.quote(f'{mount} && exec "$0" "$@"')
+    command = f'unshare --mount sh -c {script} {shlex.quote(str(node.binary))} "$@"'
+    node.binary = tmp_path / "basalt"
+    node.binary.write_text(f"#!/bin/sh\nunset BASALT_MEMORY\nexec {command}\n")
+    node.binary.chmod(0o755)
+    with cluster:
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            load_megabytes(db, 70)
+        node.stop()
+        moved = node.directory.rename(node.directory.with_name("moved"))
+        node.directory.mkdir(0o700)
+        moved.rename(node.directory / "0")
+        node.flags, node.instances = cores, 2
+        node.start()
+        node.wait_ready()
+        node.admin("INSERT INTO t VALUES (0);\n")
+        assert node.value("SELECT count(*) FROM t") == "70001"

@@ -12,6 +12,7 @@ pub mod duplicates;
 pub mod heartbeat;
 pub mod instance_startup;
 pub mod join;
+pub mod memory_file;
 pub(crate) mod message;
 pub mod peer_file_update;
 pub mod recovery;

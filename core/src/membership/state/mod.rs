@@ -40,6 +40,10 @@ pub struct MembershipState {
     pub(super) peer_file: PeerFile,
     pub(super) format_file: FormatFile,
     pub migrations: MigrationState,
+    /// The bytes that this process has last written to the `memory` file, or 0.
+    pub(super) recorded_memory: u64,
+    /// Whether a task is writing the `memory` file.
+    pub(super) is_recording_memory: bool,
     pub(super) reports: ReportState,
     /// Whether the instance started with no trace of a cluster in its data directory.
     pub(super) is_new: bool,
