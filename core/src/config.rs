@@ -7,7 +7,8 @@ use basalt_base::format::FormatRange;
 use basalt_base::limits;
 use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
 use basalt_cluster::health::Machine;
-use basalt_cluster::tiers::TierDefinitions;
+use basalt_cluster::parameters::DEGRADED_WRITES;
+use basalt_cluster::tiers::{CopyChoices, TierDefinitions};
 use basalt_consensus::group::GroupTiming;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
@@ -34,11 +35,14 @@ pub struct Config {
     /// The tiers that the cluster must have, which are added if it lacks them.
     #[serde(default)]
     pub tiers: TierDefinitions,
-    /// The replication factor of the default tier, unless `tiers` has one. Used only when
-    /// bootstrapping a cluster.
+    /// The initial replication factor of the default tier, unless `tiers` has one. A cluster with a
+    /// lower one refuses the instance.
     pub replication_factor: u8,
+    /// Whether `replication_factor` is 1 only because the operator has not chosen any.
+    #[serde(default)]
+    pub has_default_factor: bool,
     /// The values that cluster-wide parameters have from the start, as if set with `ALTER SYSTEM`.
-    /// Used only when bootstrapping a cluster.
+    /// Used when bootstrapping a cluster. A joining arbiter also uses `degraded_writes`.
     #[serde(default)]
     pub parameters: BTreeMap<String, String>,
     /// The instance's failure domain labels. Keys are uppercase.
@@ -76,11 +80,22 @@ impl Config {
     pub fn bootstrap_tiers(&self) -> TierDefinitions {
         let mut tiers = self.tiers.clone();
         let own = tiers.entry(self.tier.clone()).or_default();
-        own.replication_factor.get_or_insert(self.replication_factor);
+        own.replication_factor = own.replication_factor.or(self.copy_choices().replication_factor);
         if own.arbiter != Some(true) {
             own.bucket_count.get_or_insert(self.limits.buckets);
         }
         tiers
+    }
+
+    /// Returns the operator's choices about copies of rows.
+    pub fn copy_choices(&self) -> CopyChoices {
+        CopyChoices {
+            replication_factor: (!self.has_default_factor).then_some(self.replication_factor),
+            degraded_writes: self
+                .parameters
+                .get(DEGRADED_WRITES)
+                .and_then(|text| text.parse().ok()),
+        }
     }
 }
 

@@ -380,6 +380,7 @@ impl Instance {
                 state.env.spawner.spawn(admit::handle_join(shared.clone(), from, *join));
             }
             Body::JoinReply(reply) => {
+                crate::membership::join::format4::answer(state, &from, &reply);
                 state.forward_join_reply(&from, &reply);
                 state.membership.on_join_reply(&state.env, reply);
             }

@@ -716,7 +716,7 @@ mod tests {
         assert_eq!(options.listen.to_string(), "127.0.0.1:3301");
         let peers: Vec<_> = options.peers.iter().map(ToString::to_string).collect();
         assert_eq!(peers, ["127.0.0.1:3301", "a:1", "b:2"]);
-        assert_eq!(options.init_replication_factor, 2);
+        assert_eq!(options.init_replication_factor, Some(2));
         assert_eq!(options.failure_domain["DC"], "dc1");
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use basalt_core::Times;
 use basalt_core::base::format::{FormatMismatch, FormatRange};
+use basalt_core::cluster::parameters::DEGRADED_WRITES;
 use basalt_core::cluster::topology::FailureDomain;
 use basalt_core::config::Host;
 use basalt_core::runtime::PeerAddr;
@@ -176,8 +177,13 @@ fn instance_options(
         replicaset_name: options.replicaset_name.clone(),
         tier: options.tier.clone(),
         tiers: options.tiers.clone(),
-        replication_factor: options.init_replication_factor,
-        parameters: BTreeMap::new(),
+        replication_factor: options.init_replication_factor.unwrap_or(1),
+        has_default_factor: options.init_replication_factor.is_none(),
+        parameters: BTreeMap::from_iter(
+            options
+                .init_degraded_writes
+                .map(|value| (DEGRADED_WRITES.to_owned(), value.to_string())),
+        ),
         failure_domain: failure_domain(options),
         formats: supported_formats()?,
         access_rules: None,

@@ -314,8 +314,13 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         tier: tier.to_owned(),
         tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
+        has_default_factor: false,
         // A plan that has homes enables them in its setup.
-        parameters: [("default_placement".into(), "sharded".into())].into(),
+        parameters: [
+            ("default_placement".into(), "sharded".into()),
+            ("degraded_writes".into(), "true".into()),
+        ]
+        .into(),
         failure_domain: [domain].into(),
         formats: if identity.is_upgraded {
             FormatRange::RELEASE

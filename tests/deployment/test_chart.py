@@ -62,6 +62,13 @@ def test_empty_values_of_a_tier_override_the_defaults():
     assert "priorityClassName" not in text
 
 
+@pytest.mark.needs("helm")
+@pytest.mark.parametrize("choice", ["true", "false"])
+def test_arbiters_get_the_choice_of_degraded_writes(choice):
+    text = render(f"tiers.third.definition.arbiter=true,tiers.third.degradedWrites={choice}")
+    assert re.findall(r'BASALT_INIT_DEGRADED_WRITES\n +value: "(.*)"', text) == [choice]
+
+
 @pytest.mark.needs("helm", "curl")
 @pytest.mark.parametrize("proxy", ["", "http://127.0.0.1:1"])
 def test_backup_logs_in_with_the_password_that_the_first_pod_sets(tmp_path, proxy):

@@ -272,7 +272,8 @@ def test_reinstalled_release_finds_its_data_and_password(release):
 def test_cluster_grows_without_restarts_and_refuses_to_shrink(release):
     addresses = release.ready()
     release.values["tiers"]["default"]["replicaSets"] = 2
-    release.values["tiers"]["arbiter"] = {"replicationFactor": 1, "definition": {"arbiter": True}}
+    arbiter = {"replicationFactor": 1, "definition": {"arbiter": True}, "degradedWrites": True}
+    release.values["tiers"]["arbiter"] = arbiter
     release.upgrade()
     release.wait_ready(7)
     assert addresses.items() <= release.ready().items()

@@ -92,6 +92,8 @@ class Node:
         with open(self.log, "a") as log:
             # The default would depend on the machine, which all nodes share.
             env = {"BASALT_MEMORY": "1G"} | os.environ | self.environment
+            if "arbiter" in self.flags:
+                env.setdefault("BASALT_INIT_DEGRADED_WRITES", "on")
             env["XDG_STATE_HOME"] = str(self.directory.parent)
             self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT, env=env)
 

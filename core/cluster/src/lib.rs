@@ -23,6 +23,7 @@
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | `replication_factor` | the only change of an existing tier |
+//! | `redundancy` | the operator's choices without which rows never have a single copy |
 //! | [`homes`] | the buckets that keep the tables of a database together |
 //! | [`bucket_moves`], `pins`, [`load`] | the moves of chosen buckets, and the load that causes some of them |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
@@ -63,6 +64,7 @@ pub mod parameters;
 pub mod password;
 mod pins;
 pub mod placement;
+mod redundancy;
 pub mod replication_activity;
 mod replication_factor;
 pub mod ring;

@@ -33,7 +33,7 @@ use uuid::Uuid;
 
 use super::ring::RingState;
 use crate::ring_entry::RingEntry;
-use crate::tiers::{self, TierDefinitions};
+use crate::tiers::{self, CopyChoices, TierDefinitions};
 use crate::topology::{
     Endpoints, FailureDomain, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
     ReplicasetState,
@@ -54,6 +54,7 @@ pub struct JoinRequest {
     pub tier: String,
     /// The tiers in the joining instance's configuration.
     pub tiers: TierDefinitions,
+    pub choices: CopyChoices,
     pub failure_domain: FailureDomain,
     pub instance_name: Option<String>,
     pub replicaset_name: Option<String>,
@@ -100,6 +101,10 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
     if let Some(old) = old {
         check_replaceable(state, old)?;
         entries.push(RingEntry::Expel { id: old.id, force: true, at });
+    }
+    // A replacement must need no operator, unless it could be the first on another machine.
+    if old.is_none_or(|old| old.tier != tier.name || state.default_factors.contains(&tier.name)) {
+        entries.extend(state.check_copies(tier, request)?);
     }
     let (replicaset, replicaset_name) = match choose_replicaset(state, tier, request, old)? {
         ReplicasetChoice::Existing(id) => (id, state.replicasets[&id].name.clone()),

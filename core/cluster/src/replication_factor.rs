@@ -53,6 +53,7 @@ impl RingState {
                 SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint)
             );
         }
-        Ok(self.tiers.insert(changed.name.clone(), changed.clone()) != Some(changed))
+        let was_default = self.default_factors.remove(&changed.name);
+        Ok(self.tiers.insert(changed.name.clone(), changed.clone()) != Some(changed) || was_default)
     }
 }

@@ -36,6 +36,7 @@ use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
 use crate::expiry_pause::PauseCause;
 use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::slots::{SlotEntry, SlotRegistry};
+use crate::tiers::CopyChoices;
 use crate::topology::{
     Cluster, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
     ReplicasetState,
@@ -68,6 +69,8 @@ pub struct RingState {
     /// The cluster's identity, or `None` until the bootstrap entry is applied.
     pub cluster: Option<Cluster>,
     pub tiers: BTreeMap<String, Tier>,
+    /// The tiers whose replication factor is 1 only because the operator has not chosen any.
+    pub(crate) default_factors: BTreeSet<String>,
     pub replicasets: BTreeMap<GroupId, Replicaset>,
     /// All instances. Expelled ones are kept, so that their IDs are not reused and their data
     /// directories cannot rejoin.
@@ -300,7 +303,10 @@ impl RingState {
         let parameter = parameters::find(key)?;
         let own = self.config.get(&(key.to_owned(), tier.to_owned()));
         let value = own.or_else(|| self.config.get(&(key.to_owned(), String::new())));
-        Ok(value.cloned().unwrap_or_else(|| parameter.default.to_owned()))
+        // All instances of a cluster must use the default of the release that has its format.
+        let was_on = key == parameters::DEGRADED_WRITES && self.format() < CopyChoices::FORMAT;
+        let default = if was_on { "true" } else { parameter.default };
+        Ok(value.cloned().unwrap_or_else(|| default.to_owned()))
     }
 
     /// Returns the cluster-wide value of an integer parameter. Panics unless `key` is an integer
@@ -375,7 +381,7 @@ impl RingState {
                 }
                 Ok(Applied::Done)
             }
-            RingEntry::DefineTiers(new) => tiers::define(&mut self.tiers, new).map(done_if),
+            RingEntry::DefineTiers(new) => self.define_tiers(new).map(done_if),
             RingEntry::AssignBuckets { set } => self.assign_buckets(*set),
             RingEntry::SetArbiter { set, arbiter } => self.set_arbiter(*set, *arbiter),
             RingEntry::AddReplicaset(seed) => self.add_replicaset(seed),
@@ -455,6 +461,7 @@ impl RingState {
             recovered_commits: Default::default(),
         });
         state.tiers = tiers::bootstrap(&bootstrap.replicaset.tier, &bootstrap.tiers)?;
+        state.record_default_factors(&bootstrap.replicaset.tier, &bootstrap.tiers);
         state.add_replicaset(&bootstrap.replicaset)?;
         state.global_copies.push(bootstrap.replicaset.id);
         state.add_instance(&bootstrap.instance, bootstrap.at)?;
@@ -999,6 +1006,7 @@ impl RingState {
         self.failing_services.write(w);
         self.buckets_received_at.write(w);
         w.field_since(BucketMove::FORMAT, &self.moves);
+        w.field_since(CopyChoices::FORMAT, &self.default_factors);
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
@@ -1022,6 +1030,7 @@ impl RingState {
             failing_services: Wire::read(&mut r)?,
             buckets_received_at: Wire::read(&mut r)?,
             moves: r.field_since(BucketMove::FORMAT)?,
+            default_factors: r.field_since(CopyChoices::FORMAT)?,
             used_names: NameFilter::default(),
         };
         r.finish()?;

@@ -78,6 +78,7 @@ pub fn join_request(k: u64, tier: &str, domain: FailureDomain) -> JoinRequest {
         new_replicaset_uuid: uuid(1_000 + k),
         tier: tier.into(),
         tiers: TierDefinitions::new(),
+        choices: Default::default(),
         failure_domain: domain,
         replaces: None,
         instance_name: None,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TierBuckets, wire_struct};
 use basalt_catalog::tier::{DEFAULT_BUCKET_COUNT, Tier};
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,22 @@ pub struct TierDefinition {
 }
 
 wire_struct!(TierDefinition { replication_factor, bucket_count, can_vote, arbiter });
+
+/// The operator's choices about copies of rows that a joining instance has in its configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyChoices {
+    /// The replication factor of the default tier, unless it has only its default value.
+    pub replication_factor: Option<u8>,
+    /// The value of the parameter `degraded_writes`, if one is configured.
+    pub degraded_writes: Option<bool>,
+}
+
+impl CopyChoices {
+    /// The first format in which a cluster requires these choices, and joining instances send them.
+    pub const FORMAT: FormatVersion = FormatVersion(5);
+}
+
+wire_struct!(CopyChoices { replication_factor, degraded_writes });
 
 /// Tier definitions by name.
 pub type TierDefinitions = BTreeMap<String, TierDefinition>;

@@ -5,6 +5,7 @@ use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use crate::ring::{Applied, ApplyOutcome, RingState};
+use crate::tiers::CopyChoices;
 use crate::topology::{Instance, InstanceState};
 
 /// The maximum number of instances that an error names.
@@ -66,6 +67,9 @@ impl RingState {
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
                 "Restart those instances with the new release, or finish expelling them.",
             ));
+        }
+        if self.format() < CopyChoices::FORMAT && format >= CopyChoices::FORMAT {
+            self.infer_copy_choices();
         }
         self.cluster.iter_mut().for_each(|cluster| cluster.version = format);
         Ok(Applied::Done)

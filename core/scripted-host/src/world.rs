@@ -183,8 +183,13 @@ impl World {
             tiers: Default::default(),
             formats: Default::default(),
             replication_factor: 1,
+            has_default_factor: false,
             // Most tests are about distribution, so their plain tables must not stay together.
-            parameters: [("default_placement".into(), "sharded".into())].into(),
+            parameters: [
+                ("default_placement".into(), "sharded".into()),
+                ("degraded_writes".into(), "true".into()),
+            ]
+            .into(),
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
             // A follower that misses a snapshot receives it, so that small tests reach transfers.
             limits: Limits {

@@ -6,6 +6,7 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
+use super::join::format4;
 use super::message::DIRECT_JOIN_TIMEOUT;
 use super::state::MembershipState;
 use crate::env::Env;
@@ -116,6 +117,9 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
         let (entries, at) = {
             let state = instance.borrow();
             let ring = state.replicas.ring.as_ref()?;
+            if format4::must_ask(&ring.state, &join) {
+                return Some(JoinReply::SendChoices);
+            }
             if !ring.group.may_serve(state.env.now.mono) {
                 let address = remote_ring_leader_address(&state.env, &state.replicas, &state.rpc)
                     .map(|a| a.0.to_string());
@@ -128,6 +132,9 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
                     cluster.name,
                     join.cluster_name.unwrap_or_default()
                 )));
+            }
+            if is_own_location_outdated(&state.env, &ring.state, &request) {
+                return Some(JoinReply::RetryLater("the peer is registering its address".into()));
             }
             let old = placement::replaced_instance(&ring.state, &request);
             if let Some(reason) = old.and_then(|old| reason_to_keep(&state, old, &join)) {
@@ -165,6 +172,17 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
         }
     }
     None
+}
+
+/// Returns whether `request` comes from this process, which `ring` does not show there yet. The
+/// joining instance would seem to be on another machine.
+fn is_own_location_outdated(env: &Env, ring: &RingState, request: &JoinRequest) -> bool {
+    let process = env.config.failure_domain.get(FailureDomain::PROCESS).map(String::as_str);
+    process.is_some()
+        && process == request.failure_domain.process()
+        && ring.instances.get(&env.instance_id()).is_some_and(|own| {
+            own.failure_domain.process() != process || own.endpoints.peer != env.config.address
+        })
 }
 
 /// Returns the reason to believe that `old`, which `join` would replace, is not gone.
@@ -210,6 +228,7 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
         replaces: join.replaces,
         tier: join.tier,
         tiers: join.tiers,
+        choices: join.choices.unwrap_or_default(),
         failure_domain: FailureDomain(std::sync::Arc::new(
             join.failure_domain.into_iter().collect(),
         )),

@@ -4,6 +4,8 @@
 //! of peers therefore bootstraps the cluster, once every other one has answered that it is new too.
 //! A majority would not do, because the silent peer may be the one that has the data.
 
+pub mod format4;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_runtime::{Lane, PeerAddr, StopReason};
@@ -31,16 +33,14 @@ pub async fn join(
     uuid: uuid::Uuid,
     replaces: Option<uuid::Uuid>,
 ) -> Result<Option<Identity>, BootError> {
-    let (request, peers) = {
+    let peers = {
         let mut state = instance.borrow_mut();
         state.env.phase = Phase::Joining;
         if !has_configured_peers(&state.env) {
             basalt_runtime::sometimes!("boot: peers known only from the members file");
         }
-        (
-            join_request(&state.env.config, uuid, replaces),
-            state.membership.join_candidates(&state.env),
-        )
+        state.membership.join_request = Some(join_request(&state.env.config, uuid, replaces));
+        state.membership.join_candidates(&state.env)
     };
     let mut next = 0;
     let mut redirect: Option<String> = None;
@@ -68,7 +68,8 @@ pub async fn join(
             let mut state = instance.borrow_mut();
             state.membership.join_replies.clear();
             let to = PeerAddr::new(address.as_str());
-            state.send(to, Lane::Fast, Body::Join(Box::new(request.clone())));
+            let request = state.membership.join_request.clone().expect("it is set above");
+            state.send(to, Lane::Fast, Body::Join(Box::new(request)));
             let at = state.env.now.mono + state.env.config.times.join_retry;
             state.env.sleep_until(at)
         };
@@ -76,7 +77,7 @@ pub async fn join(
         let replies = std::mem::take(&mut instance.borrow_mut().membership.join_replies);
         for reply in replies {
             match reply {
-                JoinReply::Accepted { uuid, .. } if uuid != request.uuid => {
+                JoinReply::Accepted { uuid: accepted, .. } if accepted != uuid => {
                     tracing::warn!("dropped a stale reply to an earlier join request");
                 }
                 JoinReply::Accepted {
@@ -116,14 +117,15 @@ pub async fn join(
                 JoinReply::RetryLater(reason) => {
                     progress.0.insert(address.clone(), format!("says \"{reason}\""));
                 }
-                JoinReply::Unjoined { uuid, address, peers: listed } => {
+                JoinReply::SendChoices => {}
+                JoinReply::Unjoined { uuid: asking, address, peers: listed } => {
                     let is_same_list = listed == instance.borrow().env.config.peers;
                     let other_list =
                         if is_same_list { "" } else { ", with a different --peer list" };
                     if let Some(status) = progress.0.get_mut(&address) {
                         *status = format!("is also waiting to join a cluster{other_list}");
                     }
-                    new_peers.extend((is_same_list && uuid == request.uuid).then_some(address));
+                    new_peers.extend((is_same_list && asking == uuid).then_some(address));
                 }
                 JoinReply::Refused(reason) => {
                     return Err(BootError::Stop(StopReason::Rejected(reason)));
@@ -173,6 +175,7 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
         formats: config.formats,
         cluster_name: config.cluster_name.clone(),
         replaces,
+        choices: None,
     }
 }
 

@@ -10,7 +10,7 @@ use basalt_cluster::bucket_moves::BucketMove;
 use basalt_cluster::governor::DiskUse;
 use basalt_cluster::health::{InstanceHealth, RowBytes};
 use basalt_cluster::load::ReplicasetLoad;
-use basalt_cluster::tiers::TierDefinitions;
+use basalt_cluster::tiers::{CopyChoices, TierDefinitions};
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
 use basalt_runtime::memory::MemoryUse;
@@ -44,6 +44,8 @@ pub struct Join {
     /// The previous UUID of an instance that is rejoining after losing its data, if it is still
     /// known.
     pub replaces: Option<Uuid>,
+    /// The operator's choices, or `None` until the cluster has [asked](JoinReply::SendChoices).
+    pub choices: Option<CopyChoices>,
 }
 
 impl Join {
@@ -61,6 +63,7 @@ impl Join {
         self.formats.write(w);
         w.option(self.cluster_name.as_deref(), Writer::str);
         w.option(self.replaces.as_ref(), |w, uuid| uuid.write(w));
+        w.field_since(CopyChoices::FORMAT, &self.choices);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Join> {
@@ -78,6 +81,7 @@ impl Join {
             formats: Wire::read(r)?,
             cluster_name: r.option(Reader::string)?,
             replaces: r.option(Wire::read)?,
+            choices: r.field_since(CopyChoices::FORMAT)?,
         })
     }
 }
@@ -109,6 +113,8 @@ pub enum JoinReply {
     /// The responder at `address` has never been in a cluster, and waits to join one through
     /// `peers`. `uuid` is that of the request.
     Unjoined { uuid: Uuid, address: String, peers: Vec<String> },
+    /// The cluster can read [`Join::choices`], and the sender must repeat its request with them.
+    SendChoices,
 }
 
 impl JoinReply {
@@ -155,6 +161,10 @@ impl JoinReply {
                 w.str(address);
                 peers.write(w);
             }
+            JoinReply::SendChoices => {
+                w.require(CopyChoices::FORMAT);
+                w.u8(18);
+            }
         }
     }
 
@@ -178,6 +188,7 @@ impl JoinReply {
                 address: r.string()?,
                 peers: Wire::read(r)?,
             },
+            18 if r.format() >= CopyChoices::FORMAT => JoinReply::SendChoices,
             tag => return r.unknown_tag(tag),
         })
     }

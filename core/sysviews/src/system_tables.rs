@@ -481,9 +481,8 @@ fn db_config(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     for parameter in &PARAMETERS {
         let own = view.ring.config.iter().filter(|((key, _), _)| key == parameter.name);
         let tier_overrides = own.filter(|((_, tier), _)| !tier.is_empty());
-        let cluster_wide = view.ring.config.get(&(parameter.name.to_owned(), String::new()));
-        let value = cluster_wide.map_or(parameter.default, String::as_str);
-        rows.push(vec![text(parameter.name), text(""), text(value)]);
+        let value = view.ring.config_value(parameter.name, "").unwrap_or_default();
+        rows.push(vec![text(parameter.name), text(""), text(value.as_str())]);
         for ((_, tier), value) in tier_overrides {
             rows.push(vec![text(parameter.name), text(tier.as_str()), text(value.as_str())]);
         }

@@ -34,6 +34,7 @@ mod concurrent_indexes;
 mod condition_forms;
 mod constraints;
 mod controls;
+mod copy_choices;
 mod copy_header;
 mod correlated_lookups;
 mod databases;

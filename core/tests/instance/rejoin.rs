@@ -20,10 +20,10 @@ fn restart_first_with_corrupt_wal(world: &mut World) {
 #[test]
 fn instance_killed_while_joining_keeps_its_id() {
     let mut world = three_instances();
-    world
-        .nodes
-        .iter_mut()
-        .for_each(|node| node.drops_outgoing = |body| matches!(body, Body::JoinReply(_)));
+    for node in &mut world.nodes {
+        node.drops_outgoing =
+            |body| matches!(body, Body::JoinReply(message::JoinReply::Accepted { .. }));
+    }
     let founder = world.add(3);
     world.run(Duration::from_secs(2));
     world.kill(founder);

@@ -243,6 +243,7 @@ fn join() -> Join {
         formats: Default::default(),
         cluster_name: None,
         replaces: None,
+        choices: None,
     }
 }
 

@@ -62,6 +62,7 @@ impl Cluster {
             ];
             let is_arbiter = has_arbiters && data_center(number) == 2;
             if is_arbiter {
+                flags.push("--init-degraded-writes=on".to_owned());
                 flags.extend(
                     ["--tier=arbiter", "--tiers={arbiter: {arbiter: true}}"].map(String::from),
                 );

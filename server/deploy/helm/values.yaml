@@ -20,6 +20,8 @@ tierDefaults:
   replicationFactor: 3
   # Further keys of the tier's definition: bucket_count, can_vote and arbiter.
   definition: {}
+  # A tier of arbiters also needs degradedWrites, which has no default. With true, writes continue
+  # with one copy while one of two replicas is down. With false, they are rejected.
   # The zones to run in, one per replica. Empty means any, and allows only one replica set.
   zones: []
   # The instance's --memory, in Mi or Gi. The pod requests 1.5 times as much.

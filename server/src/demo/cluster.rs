@@ -1,5 +1,6 @@
 //! The configuration of a demo cluster's instances, and the wait for their readiness.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::TcpListener;
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use basalt_core::cluster::parameters::DEGRADED_WRITES;
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::plugin::abi::protocol::{HttpFetch, HttpRequest};
 use basalt_net::http::Client;
@@ -166,7 +168,11 @@ impl Layout {
             tier: member.tier.clone(),
             tiers: tiers.clone(),
             formats: Default::default(),
-            parameters: Default::default(),
+            // A demo with an arbiter shows writes that continue after the loss of a data center.
+            parameters: BTreeMap::from_iter(
+                member.is_arbiter.then(|| (DEGRADED_WRITES.to_owned(), true.to_string())),
+            ),
+            has_default_factor: false,
             replication_factor: tiers[&member.tier].replication_factor.unwrap_or(1),
             failure_domain: member
                 .data_center

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use basalt_core::cluster::parameters;
 use basalt_core::cluster::tiers::TierDefinitions;
 use basalt_net::{HttpAuth, TlsRequired};
 
@@ -29,7 +30,8 @@ pub struct ServerOptions {
     pub pg_advertise: Option<HostPort>,
     pub http_listen: HostPort,
     pub http_auth: HttpAuth,
-    pub init_replication_factor: u8,
+    pub init_replication_factor: Option<u8>,
+    pub init_degraded_writes: Option<bool>,
     /// The instance's location, with uppercase keys.
     pub failure_domain: BTreeMap<String, String>,
     pub tier: String,
@@ -100,8 +102,8 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         pg_advertise: read(values, "pg-advertise", HostPort::parse)?,
         http_listen: or_derived("http-listen", HTTP_PORT_OFFSET)?,
         http_auth: read(values, "http-auth", http_auth)?.ok_or_else(|| missing("http-auth"))?,
-        init_replication_factor: read(values, "init-replication-factor", replication_factor)?
-            .ok_or_else(|| missing("init-replication-factor"))?,
+        init_replication_factor: read(values, "init-replication-factor", replication_factor)?,
+        init_degraded_writes: read(values, "init-degraded-writes", degraded_writes)?,
         failure_domain: read(values, "failure-domain", parse::failure_domain)?.unwrap_or_default(),
         tier: text("tier")?.ok_or_else(|| missing("tier"))?,
         tiers: read(values, "tiers", super::tiers::parse)?.unwrap_or_default(),
@@ -203,6 +205,14 @@ fn replication_factor(text: &str) -> Result<u8> {
     }
 }
 
+fn degraded_writes(text: &str) -> Result<bool> {
+    match parameters::find(parameters::DEGRADED_WRITES).and_then(|parameter| parameter.check(text))
+    {
+        Ok(value) => Ok(value == "true"),
+        Err(_) => bail!("{text:?} is not a Boolean value; expected on or off"),
+    }
+}
+
 fn tls_required(text: &str) -> Result<TlsRequired> {
     let mut required = TlsRequired::default();
     for port in text.split(',').map(str::trim) {
@@ -283,6 +293,7 @@ mod tests {
         for (name, text) in [
             ("init-replication-factor", "0"),
             ("init-replication-factor", "10"),
+            ("init-degraded-writes", "maybe"),
             ("drain-timeout", "-1"),
             ("log-format", "xml"),
             ("tls-cert", "alone.pem"),

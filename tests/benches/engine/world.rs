@@ -201,6 +201,7 @@ fn config() -> Config {
         tiers: Default::default(),
         formats: Default::default(),
         replication_factor: 1,
+        has_default_factor: false,
         parameters: Default::default(),
         failure_domain: BTreeMap::new(),
         limits: Limits::default(),

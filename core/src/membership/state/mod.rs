@@ -47,6 +47,8 @@ pub struct MembershipState {
     pub(super) reports: ReportState,
     /// Whether the instance started with no trace of a cluster in its data directory.
     pub(super) is_new: bool,
+    /// This instance's request to join a cluster, if this process has made one.
+    pub(super) join_request: Option<Join>,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub(super) join_replies: Vec<JoinReply>,
     /// The latest request of each instance that waits to be admitted by this one.

@@ -338,7 +338,9 @@ fn every_body_round_trips() {
         formats: Default::default(),
         cluster_name: None,
         replaces: Some(Uuid::from_u128(6)),
+        choices: Some(Default::default()),
     })));
+    round_trip(Body::JoinReply(JoinReply::SendChoices));
     round_trip(Body::JoinReply(JoinReply::Accepted {
         uuid: Uuid::from_u128(3),
         cluster: Uuid::from_u128(9),

@@ -97,6 +97,10 @@ spec:
               value: {{ $name | quote }}
             - name: BASALT_TIERS
               value: {{ dict $name $definition | toJson | quote }}
+            {{- if hasKey $tier "degradedWrites" }}
+            - name: BASALT_INIT_DEGRADED_WRITES
+              value: {{ $tier.degradedWrites | quote }}
+            {{- end }}
             - name: BASALT_MEMORY
               value: {{ $mebibytes }}M
             - name: BASALT_DRAIN_TIMEOUT
