@@ -286,6 +286,7 @@ impl Instance {
         deadlocks::advance(&self.state);
         crate::feed::maintenance::advance(&self.state);
         founding::advance(&self.state);
+        crate::rebalance::adoption::advance(&self.state);
         handover::advance(&self.state);
         destination::advance(&self.state);
         crate::governor::driver::advance(&self.state);
@@ -483,6 +484,9 @@ async fn handle_control(instance: InstanceHandle, from: PeerAddr, request: u64, 
         Control::Promote { instance: name } => controls::promote(&instance, &name).await,
         Control::Move { subject, to } => {
             controls::move_buckets(&instance, &subject, to.as_deref()).await
+        }
+        Control::GiveUp { replicasets, plan } => {
+            crate::quorum_loss::command::run(&instance, plan, &replicasets).await
         }
         Control::Diagnose(scope) => Ok(crate::diagnostics::collect(&instance, scope).await),
     };

@@ -493,6 +493,9 @@ pub struct RecoverArguments {
     /// Apply the plan with this ID. Without it, the command only prints a plan
     #[arg(long, value_name = "ID")]
     pub apply: Option<String>,
+    /// Continue without these replica sets, which have no replica left. Their rows are lost
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub give_up: Vec<String>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
 }

@@ -60,7 +60,13 @@ pub fn move_buckets(arguments: MoveArguments) -> Result<ExitCode> {
 /// Runs `basalt recover`, which prints or applies a plan for the groups that have lost their
 /// quorum.
 pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
-    send_command(&arguments.cluster, Body::Recover { request: 1, plan: arguments.apply.clone() })
+    let (replicasets, plan) = (arguments.give_up.clone(), arguments.apply.clone());
+    let body = if replicasets.is_empty() {
+        Body::Recover { request: 1, plan }
+    } else {
+        Body::Control { request: 1, command: Control::GiveUp { replicasets, plan } }
+    };
+    send_command(&arguments.cluster, body)
 }
 
 /// Runs `basalt verify`, which fails unless all data was read and no damage was found.

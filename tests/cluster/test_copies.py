@@ -1,10 +1,15 @@
-"""Rows have a single copy only by the operator's choice."""
+"""Rows have a single copy only by the operator's choice, and a cluster outlives their loss."""
 
 import re
 import shlex
+import shutil
 
+import pytest
+
+from tests.cluster.test_backup import empty_cluster
 from tests.cluster.test_operations import ANY_PORTS, basalt, local_status, servers
-from tests.harness.cluster import free_ports
+from tests.harness.cluster import PASSWORD, Cluster, free_ports
+from tests.harness.process import run
 from tests.harness.replication import wait_for
 
 
@@ -44,3 +49,32 @@ def test_arbiter_needs_a_choice_of_degraded_writes(tmp_path):
         flag = re.search(r"--init-degraded-writes on", refusal(tmp_path, arbiter))[0]
         with servers(tmp_path, f"{arbiter} {flag}"):
             wait_for(lambda: "2/2 + arbiter_1_1" in local_status(tmp_path, f":{port}"))
+
+
+def test_backups_work_again_after_a_replica_set_is_given_up(tmp_path):
+    with Cluster(3, factor=1, placement="home") as cluster:
+        first, _, lost = cluster.nodes
+        cluster.wait_balanced()
+        first.admin(
+            "CREATE TABLE t (id int PRIMARY KEY);\nINSERT INTO t SELECT generate_series(1, 100);\n"
+            f"ALTER USER admin PASSWORD '{PASSWORD}';\n"
+        )
+        url = f"postgres://admin:{PASSWORD}@127.0.0.1:{first.pg}/basalt"
+        backup = [first.binary, "backup", "--incremental", "--to", tmp_path, "--connect", url]
+        run(*backup, timeout=60)
+        lost.kill()
+        shutil.rmtree(lost.directory)
+        with pytest.raises(RuntimeError, match="add --give-up default_3"):
+            cluster.command("recover")
+        plan = cluster.command("recover", "--give-up", "default_3")
+        assert "default_3, with 1000 buckets" in plan and "No table has rows" in plan
+        cluster.command("recover", "--give-up", "default_3", "--apply", plan.split()[-1])
+        first.admin("INSERT INTO t VALUES (0);\n")
+        run(*backup, timeout=60)
+        lost.start()
+        lost.wait_ready()
+        cluster.wait_balanced(replica_sets=3)
+    with empty_cluster() as restored:
+        node = restored.live()
+        run(node.binary, "restore", "--from", tmp_path, "--connect", node.directory / "admin.sock")
+        assert node.value("SELECT count(*) FROM t") == "101"

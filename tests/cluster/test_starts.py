@@ -10,7 +10,8 @@ import pytest
 from tests.cluster.test_operations import load_megabytes, two_cores
 from tests.cluster.test_shared_links import processes
 from tests.cluster.test_tls import Authority
-from tests.harness.cluster import Cluster, free_ports
+from tests.harness.cluster import USER, Cluster, free_ports
+from tests.harness.process import run
 from tests.harness.replication import wait_for
 
 FILL = "CREATE TABLE t (id int PRIMARY KEY);\nINSERT INTO t SELECT generate_series(1, 100);\n"
@@ -53,6 +54,12 @@ def test_process_without_its_first_directory_bootstraps_no_cluster():
         node.start()
         wait_for(lambda: "cluster without a majority" in node.log.read_text(), seconds=30)
         assert not node.health()["ready"] and not (node.directory / "0/identity").exists()
+        peer = [f"--peer=127.0.0.1:{node.port + 1}", f"--cluster-secret-file={node.secret}"]
+        recover = [node.binary, "recover", "--give-up", "default_1", *peer]
+        run(*recover, "--apply", run(*recover).split()[-1])
+        node.wait_ready()
+        cluster.wait_online(2)
+        assert node.value(f"SELECT count(*) FROM pg_roles WHERE rolname = '{USER}'") == "1"
 
 
 @pytest.mark.needs("openssl")

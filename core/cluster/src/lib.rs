@@ -24,6 +24,7 @@
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | `replication_factor` | the only change of an existing tier |
 //! | `redundancy` | the operator's choices without which rows never have a single copy |
+//! | `lost_replicasets` | giving up a replica set with its rows |
 //! | [`homes`] | the buckets that keep the tables of a database together |
 //! | [`bucket_moves`], `pins`, [`load`] | the moves of chosen buckets, and the load that causes some of them |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
@@ -60,6 +61,7 @@ pub mod governor;
 pub mod health;
 pub mod homes;
 pub mod load;
+mod lost_replicasets;
 pub mod parameters;
 pub mod password;
 mod pins;

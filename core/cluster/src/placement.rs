@@ -159,7 +159,7 @@ fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
             "instance {} previously ran at this location and holds the only copy of replica set \"{set}\"",
             old.name
         ))
-        .with_hint("Start it with its data directory, or expel it first."));
+        .with_hint("Start it with its data directory, or see `basalt recover --give-up` if that is lost."));
     }
     Ok(())
 }

@@ -38,8 +38,8 @@ use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::slots::{SlotEntry, SlotRegistry};
 use crate::tiers::CopyChoices;
 use crate::topology::{
-    Cluster, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
-    ReplicasetState,
+    Cluster, IncarnationState, Instance, InstanceSeed, InstanceState, LostReplicaset, Replicaset,
+    ReplicasetSeed, ReplicasetState,
 };
 use crate::{parameters, tiers};
 
@@ -72,6 +72,8 @@ pub struct RingState {
     /// The tiers whose replication factor is 1 only because the operator has not chosen any.
     pub(crate) default_factors: BTreeSet<String>,
     pub replicasets: BTreeMap<GroupId, Replicaset>,
+    /// The replica sets that were given up. The bucket map can still name them.
+    pub lost_replicasets: BTreeMap<GroupId, LostReplicaset>,
     /// All instances. Expelled ones are kept, so that their IDs are not reused and their data
     /// directories cannot rejoin.
     pub instances: BTreeMap<InstanceId, Instance>,
@@ -357,6 +359,7 @@ impl RingState {
             return Err(conflict("there is no cluster yet"));
         }
         let applied = self.apply_entry(entry)?;
+        self.choose_heirs();
         if applied == Applied::Done && entry.may_change_topology() {
             self.topology_version = index;
         }
@@ -392,10 +395,12 @@ impl RingState {
             }
             RingEntry::Expel { id, force, at } => self.expel(*id, *force, *at),
             RingEntry::ExpelReplicaset { id } => self.expel_replicaset(*id),
+            RingEntry::GiveUpReplicasets { sets, at } => self.give_up(sets, *at),
             RingEntry::SetReplicasetMaster { id, current, target } => {
                 self.set_master(*id, *current, *target)
             }
             RingEntry::SetReplicasetState { id, state, weight } => {
+                self.check_not_lost(*id)?;
                 let set = self.replicaset_mut(*id)?;
                 let before = (set.state, set.weight);
                 (set.state, set.weight) = (*state, *weight);
@@ -516,6 +521,7 @@ impl RingState {
         source: Option<(GroupId, LogIndex)>,
     ) -> ApplyOutcome {
         self.replicaset_mut(owner)?;
+        self.check_not_lost(owner)?;
         let range = BucketRange { first: BucketId(first), last: BucketId(last), owner };
         let tier = self.buckets_in_tier_of(owner);
         if !tier.contains(range.first) || !tier.contains(range.last) || first > last {
@@ -703,7 +709,7 @@ impl RingState {
                 )
                 .with_hint(match online {
                     true => "Add another instance to the replica set first.",
-                    false => "Start it with its data directory. If that is lost, restore a backup into a new cluster.",
+                    false => "Start it with its data directory. If that is lost, restore a backup into a new cluster, or see `basalt recover --give-up`.",
                 }));
             }
             self.replicaset_mut(set)?.weight = 0;
@@ -963,6 +969,14 @@ impl RingState {
         }
     }
 
+    /// Fails with `40001` if the replica set `id` was given up after an entry about it was made.
+    fn check_not_lost(&self, id: GroupId) -> SqlResult<()> {
+        if self.lost_replicasets.contains_key(&id) {
+            return Err(conflict(format!("replica set {id} was given up")));
+        }
+        Ok(())
+    }
+
     fn instance_mut(&mut self, id: InstanceId) -> SqlResult<&mut Instance> {
         self.instances.get_mut(&id).ok_or_else(|| conflict(format!("instance {id} does not exist")))
     }
@@ -1007,6 +1021,7 @@ impl RingState {
         self.buckets_received_at.write(w);
         w.field_since(BucketMove::FORMAT, &self.moves);
         w.field_since(CopyChoices::FORMAT, &self.default_factors);
+        w.field_since(LostReplicaset::FORMAT, &self.lost_replicasets);
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
@@ -1031,6 +1046,7 @@ impl RingState {
             buckets_received_at: Wire::read(&mut r)?,
             moves: r.field_since(BucketMove::FORMAT)?,
             default_factors: r.field_since(CopyChoices::FORMAT)?,
+            lost_replicasets: r.field_since(LostReplicaset::FORMAT)?,
             used_names: NameFilter::default(),
         };
         r.finish()?;

@@ -18,7 +18,8 @@ use crate::draft_registry::DraftEntry;
 use crate::slot_entry::SlotEntry;
 use crate::tiers::TierDefinitions;
 use crate::topology::{
-    Endpoints, FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed, ReplicasetState,
+    Endpoints, FailureDomain, InstanceSeed, InstanceState, LostReplicaset, ReplicasetSeed,
+    ReplicasetState,
 };
 
 /// The first entry in the ring's log, which creates the cluster with its first replica set and
@@ -93,6 +94,12 @@ pub enum RingEntry {
     /// buckets have moved to other replica sets.
     ExpelReplicaset {
         id: GroupId,
+    },
+    /// Expels replica sets that have no replica left, and accepts the loss of their rows. Needs
+    /// format 5.
+    GiveUpReplicasets {
+        sets: BTreeSet<GroupId>,
+        at: Wall,
     },
     SetReplicasetMaster {
         id: GroupId,
@@ -211,6 +218,7 @@ mod tag {
     pub const RENAME_CLUSTER: u8 = 94;
     pub const PIN_BUCKETS: u8 = 95;
     pub const UNPIN_BUCKETS: u8 = 96;
+    pub const GIVE_UP_REPLICASETS: u8 = 109;
     pub const ADD_NOTIFIER: u8 = 28;
     pub const REMOVE_NOTIFIER: u8 = 29;
     pub const SET_FAILING_SERVICES: u8 = 50;
@@ -237,6 +245,7 @@ impl RingEntry {
             | RingEntry::SetInstanceState { .. }
             | RingEntry::Expel { .. }
             | RingEntry::ExpelReplicaset { .. }
+            | RingEntry::GiveUpReplicasets { .. }
             | RingEntry::SetReplicasetMaster { .. }
             | RingEntry::SetReplicasetState { .. }
             | RingEntry::SetBucketOwner { .. } => true,
@@ -287,6 +296,10 @@ impl Wire for RingEntry {
             RingEntry::UnpinBuckets { first, at } => {
                 w.require(BucketMove::FORMAT);
                 put!(w, tag::UNPIN_BUCKETS, first, at);
+            }
+            RingEntry::GiveUpReplicasets { sets, at } => {
+                w.require(LostReplicaset::FORMAT);
+                put!(w, tag::GIVE_UP_REPLICASETS, sets, at);
             }
             RingEntry::DefineTiers(tiers) => put!(w, tag::DEFINE_TIERS, tiers),
             RingEntry::AssignBuckets { set } => put!(w, tag::ASSIGN_BUCKETS, set),
@@ -361,6 +374,9 @@ impl Wire for RingEntry {
             }
             tag::UNPIN_BUCKETS if r.format() >= BucketMove::FORMAT => {
                 RingEntry::UnpinBuckets { first: Wire::read(r)?, at: Wire::read(r)? }
+            }
+            tag::GIVE_UP_REPLICASETS if r.format() >= LostReplicaset::FORMAT => {
+                RingEntry::GiveUpReplicasets { sets: Wire::read(r)?, at: Wire::read(r)? }
             }
             tag::DEFINE_TIERS => RingEntry::DefineTiers(Wire::read(r)?),
             tag::ASSIGN_BUCKETS => RingEntry::AssignBuckets { set: Wire::read(r)? },

@@ -114,6 +114,20 @@ impl Replicaset {
     }
 }
 
+/// The record of a replica set that an operator has given up with its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LostReplicaset {
+    /// The replica set that takes over its buckets, or `None` until its tier has a ready one.
+    pub heir: Option<GroupId>,
+    /// The ownership epoch in which that happens. It exceeds every earlier epoch of any bucket.
+    pub epoch: u32,
+}
+
+impl LostReplicaset {
+    /// The first format in which a replica set can be given up.
+    pub const FORMAT: FormatVersion = FormatVersion(5);
+}
+
 /// The lifecycle state of an instance, used for both its current and its target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InstanceState {
@@ -303,6 +317,7 @@ wire_struct!(Replicaset {
     state,
     weight
 });
+wire_struct!(LostReplicaset { heir, epoch });
 wire_struct!(IncarnationState { state, incarnation });
 wire_struct!(Endpoints { peer, pg, http });
 wire_struct!(InstanceSeed {

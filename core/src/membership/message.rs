@@ -405,6 +405,8 @@ pub enum Control {
     Diagnose(DiagnosisScope),
     /// Pins buckets to the named replica set, or unpins them for `None`.
     Move { subject: MoveSubject, to: Option<String> },
+    /// Plans a recovery that gives up the named replica sets, or applies the one named `plan`.
+    GiveUp { replicasets: Vec<String>, plan: Option<String> },
 }
 
 wire_enum!(Control {
@@ -414,6 +416,8 @@ wire_enum!(Control {
     2 = Diagnose(scope),
     #[since(4)]
     10 = Move { subject, to },
+    #[since(5)]
+    23 = GiveUp { replicasets, plan },
 });
 
 /// The buckets of a [`Control::Move`].

@@ -28,21 +28,35 @@ pub async fn recover(
     request: u64,
     plan_id: Option<String>,
 ) {
+    let outcome = run(&instance, plan_id, &[]).await;
+    instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
+}
+
+/// Plans or applies a recovery as [`recover`] does, and returns the reply for the operator. The
+/// plan gives up the replica sets with the names in `give_up`.
+pub async fn run(
+    instance: &InstanceHandle,
+    plan_id: Option<String>,
+    give_up: &[String],
+) -> SqlResult<String> {
     let was_busy = std::mem::replace(&mut instance.borrow_mut().quorum_loss.is_recovering, true);
     let outcome = match was_busy {
         true => Err(SqlError::new(SqlState::ObjectInUse, "another recovery is in progress")),
-        false => plan_or_apply(&instance, plan_id).await,
+        false => plan_or_apply(instance, plan_id, give_up).await,
     };
-    let state = &mut *instance.borrow_mut();
-    state.quorum_loss.is_recovering &= was_busy;
-    state.send(from, Lane::Fast, Body::CommandReply { request, outcome });
+    instance.borrow_mut().quorum_loss.is_recovering &= was_busy;
+    outcome
 }
 
-async fn plan_or_apply(instance: &InstanceHandle, plan_id: Option<String>) -> SqlResult<String> {
+async fn plan_or_apply(
+    instance: &InstanceHandle,
+    plan_id: Option<String>,
+    give_up: &[String],
+) -> SqlResult<String> {
     instance.borrow_mut().quorum_loss.pending_plan = None;
     let survey = survey(instance).await?;
     let ring = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.state.clone();
-    let plan = RecoveryPlan::new(&ring, &survey)?;
+    let plan = RecoveryPlan::new(&ring, &survey, give_up)?;
     let (id, description) = (plan.id(), plan.describe(&ring));
     let Some(confirmed) = plan_id else {
         instance.borrow_mut().quorum_loss.pending_plan = Some(id.clone());
@@ -91,6 +105,10 @@ async fn apply(instance: &InstanceHandle, plan: &RecoveryPlan) -> SqlResult<()> 
     let is_ring = |one: &&GroupRecovery| one.request.group == GroupId::RING;
     if let Some(ring) = plan.groups.iter().find(is_ring) {
         force(instance, ring).await?;
+    }
+    let at = instance.borrow().env.now.wall;
+    for entry in plan.give_up.entries(at) {
+        apply_in_ring(instance, entry).await?;
     }
     for id in plan.lost.iter().copied() {
         let (at, is_expelled) = {

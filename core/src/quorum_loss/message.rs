@@ -44,6 +44,8 @@ pub struct InstanceFacts {
     pub shard_schema: CatalogVersion,
     /// The buckets that the replica set owns according to its own log, in ascending order.
     pub buckets: Vec<BucketId>,
+    /// Whether the replica set serves the global tables. It is false before format 5.
+    pub has_global_tables: bool,
     /// The name of a stored table that lacks a change that the catalog has, if there is one.
     pub outdated_table: Option<String>,
     /// The distributed transactions that are prepared as of the applied index or later, each with
@@ -75,6 +77,8 @@ wire_struct!(InstanceFacts {
     buckets,
     outdated_table,
     prepared,
-    commits
+    commits,
+    #[since(5)]
+    has_global_tables,
 });
 wire_struct!(ForceRequest { group, end, learners });

@@ -12,8 +12,10 @@
 //! its own, so an interrupted recovery is finished by planning again.
 //!
 //! [`survey`] collects the facts, [`plan`] decides without side effects, and [`command`] acts.
+//! A replica set without any survivor cannot be forced, but the operator may [`give_up`] its rows.
 
 pub mod command;
+pub mod give_up;
 pub(crate) mod message;
 pub mod plan;
 pub mod state;

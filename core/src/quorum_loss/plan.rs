@@ -18,6 +18,7 @@ use basalt_cluster::RingState;
 use basalt_shard::txn::commit_history::HISTORY_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::give_up::GiveUp;
 use super::message::{ForceRequest, InstanceFacts, ReplicaFacts};
 
 /// The facts of each instance that responded.
@@ -36,6 +37,7 @@ pub struct GroupRecovery {
 pub struct RecoveryPlan {
     pub groups: Vec<GroupRecovery>,
     pub lost: BTreeSet<InstanceId>,
+    pub give_up: GiveUp,
     /// The distributed transactions to commit where they are still prepared.
     pub commits: BTreeSet<TransactionId>,
     /// For each replica set, the number of committed transactions whose writes it has lost.
@@ -43,20 +45,28 @@ pub struct RecoveryPlan {
 }
 
 impl RecoveryPlan {
-    /// Plans the recovery of every group whose quorum is missing from `survey`.
+    /// Plans the recovery of every group whose quorum is missing from `survey`, and the loss of the
+    /// replica sets with the names in `give_up`.
     ///
     /// # Errors
     /// `55000` if there is no such group, or the survivors do not suffice.
-    pub fn new(ring: &RingState, survey: &Survey) -> SqlResult<RecoveryPlan> {
-        let mut plan = RecoveryPlan::default();
-        let sets =
-            ring.replicasets.keys().copied().filter(|set| !ring.is_replicaset_expelled(*set));
+    pub fn new(ring: &RingState, survey: &Survey, give_up: &[String]) -> SqlResult<RecoveryPlan> {
+        let give_up = GiveUp::new(ring, give_up, |set| {
+            let (id, _) = best_replica(survey, set).filter(|_| has_survivor(ring, survey, set))?;
+            survey.get(&id)
+        })?;
+        let given_up = give_up.sets.clone();
+        let mut plan = RecoveryPlan { give_up, ..RecoveryPlan::default() };
+        plan.lost
+            .extend(given_up.iter().flat_map(|set| ring.members(*set)).map(|member| member.id));
+        let is_gone = |set: GroupId| ring.is_replicaset_expelled(set) || given_up.contains(&set);
+        let sets = ring.replicasets.keys().copied().filter(|set| !is_gone(*set));
         for group in std::iter::once(GroupId::RING).chain(sets) {
             plan.add_group(ring, survey, group);
         }
         plan.check_survivors(ring, survey)?;
         if plan.groups.iter().any(|group| !group.is_lossless) {
-            check_agreement(ring, survey, &plan.groups)?;
+            check_agreement(ring, survey, &plan)?;
             plan.reconcile_transactions(survey);
         }
         Ok(plan)
@@ -108,24 +118,30 @@ impl RecoveryPlan {
 
     /// Checks that there is a group to recover, and that no replica set would be left without rows.
     fn check_survivors(&self, ring: &RingState, survey: &Survey) -> SqlResult<()> {
-        let has_rows =
-            |id: &InstanceId| ring.instances.get(id).is_some_and(|i| i.has_been_online());
-        let has_survivor = |set: GroupId| replicas(survey, set).any(|(id, _)| has_rows(&id));
+        let is_empty = self.groups.is_empty() && self.give_up.sets.is_empty();
         let is_affected = |set: GroupId| {
-            self.groups.is_empty() || ring.members(set).any(|member| self.lost.contains(&member.id))
+            is_empty || ring.members(set).any(|member| self.lost.contains(&member.id))
         };
-        let mut sets = ring.replicasets.keys().copied().filter(|set| ring.owns_buckets(*set));
-        if let Some(set) = sets.find(|set| !has_survivor(*set) && is_affected(*set)) {
+        let sets = ring.replicasets.keys().copied().filter(|set| ring.owns_buckets(*set));
+        let mut sets = sets.filter(|set| !self.is_given_up(ring, *set));
+        if let Some(set) = sets.find(|set| !has_survivor(ring, survey, *set) && is_affected(*set)) {
             return Err(refusal(format!("{} has no surviving replica", group_name(ring, set)))
-                .with_hint(
-                    "Start one of its instances with its data directory, or restore a backup.",
-                ));
+                .with_hint(format!(
+                    "Start one of its instances with its data directory, or restore a backup. To \
+                     continue without its rows, add --give-up {}.",
+                    ring.group_name(set)
+                )));
         }
-        if self.groups.is_empty() {
+        if is_empty {
             return Err(refusal("every Raft group has a leader or a responding quorum".into())
                 .with_hint("If instances have only just stopped, try again in a few seconds."));
         }
         Ok(())
+    }
+
+    /// Returns whether this plan or an earlier one gives up the replica set `set`.
+    fn is_given_up(&self, ring: &RingState, set: GroupId) -> bool {
+        self.give_up.sets.contains(&set) || ring.lost_replicasets.contains_key(&set)
     }
 
     /// Returns an identifier that changes if the plan does.
@@ -140,7 +156,12 @@ impl RecoveryPlan {
             let address = ring.instances.get(id).map_or("", |i| &i.endpoints.peer);
             let _ = writeln!(text, "  {} at {address}", instance_name(ring, *id));
         }
-        text.push_str("\nThese Raft groups have no quorum, and will continue from one replica:\n");
+        text.push_str(&self.give_up.describe(ring));
+        if !self.groups.is_empty() {
+            text.push_str(
+                "\nThese Raft groups have no quorum, and will continue from one replica:\n",
+            );
+        }
         for GroupRecovery { survivor, request, is_lossless } in &self.groups {
             let consequence = match (is_lossless, request.group) {
                 (true, _) => "Nothing that was committed is lost.",
@@ -178,12 +199,14 @@ impl RecoveryPlan {
 }
 
 /// Checks that the most up-to-date replicas of all groups agree on the schema and on the owner of
-/// every bucket. `groups` are the groups to recover.
-fn check_agreement(ring: &RingState, survey: &Survey, groups: &[GroupRecovery]) -> SqlResult<()> {
+/// every bucket, apart from the replica sets that `plan` gives up.
+fn check_agreement(ring: &RingState, survey: &Survey, plan: &RecoveryPlan) -> SqlResult<()> {
+    let groups = &plan.groups;
     let best = |group| best_replica(survey, group).map(|(id, _)| &survey[&id]);
     let Some(metadata) = best(GroupId::RING) else { return Ok(()) };
     let mut sets: BTreeSet<GroupId> = survey.values().map(|facts| facts.shard.group).collect();
     sets.extend(metadata.bucket_owners.values());
+    sets.retain(|set| !plan.is_given_up(ring, *set));
     for set in sets {
         let name = group_name(ring, set);
         let Some(facts) = best(set) else {
@@ -225,6 +248,12 @@ fn can_reach_schema(set: GroupId, facts: &InstanceFacts, metadata: &InstanceFact
 fn replicas(survey: &Survey, group: GroupId) -> impl Iterator<Item = (InstanceId, &ReplicaFacts)> {
     let all = survey.iter().flat_map(|(id, facts)| [(*id, &facts.ring), (*id, &facts.shard)]);
     all.filter(move |(_, replica)| replica.group == group)
+}
+
+/// Returns whether a replica of `set` that has had all its rows is among the survivors.
+fn has_survivor(ring: &RingState, survey: &Survey, set: GroupId) -> bool {
+    let has_rows = |id| ring.instances.get(&id).is_some_and(|known| known.has_been_online());
+    replicas(survey, set).any(|(id, _)| has_rows(id))
 }
 
 /// Returns the surviving replica of `group` with the most up-to-date log.

@@ -1,6 +1,7 @@
 //! A survivor's part in a recovery: describing its replicas, and forcing one of them.
 
 use basalt_base::{BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState};
+use basalt_cluster::topology::LostReplicaset;
 use basalt_cluster::{RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{Entry, EntryKind};
@@ -101,6 +102,8 @@ impl State {
             prepared,
             commits,
             buckets: all.filter(|bucket| ledger.owns(*bucket)).collect(),
+            has_global_tables: ring.state.format() >= LostReplicaset::FORMAT
+                && ledger.owns(BucketId::GLOBAL),
             outdated_table: outdated.next().map(|table| table.name.clone()),
         })
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use basalt_base::{BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, Term};
 use basalt_cluster::RingEntry;
+use basalt_cluster::topology::LostReplicaset;
 use basalt_runtime::Mono;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::{BucketChange, OwnershipState};
@@ -52,6 +53,9 @@ pub async fn apply_bucket_change(
         let now = state.env.now;
         let shard = state.replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term));
         let shard = shard.filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)?;
+        if matches!(change, BucketChange::Adopt { .. }) && shard.format() < LostReplicaset::FORMAT {
+            return Err(transaction_lost());
+        }
         let released: &[BucketId] = match &change {
             BucketChange::Given { buckets, .. } => buckets,
             BucketChange::DropCopy => &[BucketId::GLOBAL],
@@ -85,6 +89,16 @@ pub async fn complete(
     seen: LogIndex,
 ) -> SqlResult<()> {
     let Handover { to, attempt, buckets } = handover;
+    let lost = instance.borrow().replicas.lost_replicaset(to);
+    if let Some(lost) = lost {
+        // The rows have gone with their destination, and the bucket map never ceased to name this
+        // replica set. Its copy of the global tables is intact.
+        let change = match buckets[..] {
+            [BucketId::GLOBAL] => BucketChange::Copied { listed_at: seen },
+            _ => BucketChange::Adopt { buckets, epoch: lost.epoch },
+        };
+        return apply_bucket_change(instance, term, change).await;
+    }
     let (from, deadline, clock, retention) = {
         let state = instance.borrow();
         let retention =

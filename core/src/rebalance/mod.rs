@@ -11,6 +11,7 @@
 //! | [`handover`] | the change of owner in both logs and in the ring |
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
 //! | [`founding`] | the initial assignment of a tier's buckets |
+//! | [`adoption`] | the buckets of a replica set that was given up, which begin again without rows |
 //!
 //! Transactions [wait](crate::txn::locks::migration_gate) for a handover, and are throttled if they
 //! outpace the copy. The [global tables](crate::txn::remote::global_copies) are copied by a
@@ -32,6 +33,7 @@
 //! | The source has stopped serving before the destination starts. | before the request to take ownership |
 //! | The destination owns only a complete copy, in a higher epoch. | when `Arrive` and `Own` are applied |
 
+pub mod adoption;
 pub mod destination;
 pub mod founding;
 pub mod handover;

@@ -9,6 +9,7 @@ use basalt_base::{
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_cluster::RingState;
+use basalt_cluster::topology::LostReplicaset;
 use basalt_session::SessionContext;
 
 use super::Replicas;
@@ -52,6 +53,11 @@ impl Replicas {
     /// expelled.
     pub fn is_group_removed(&self, group: GroupId) -> bool {
         self.ring.as_ref().is_some_and(|ring| ring.state.is_replicaset_expelled(group))
+    }
+
+    /// Returns the record of the replica set `group` if it was given up with its rows.
+    pub fn lost_replicaset(&self, group: GroupId) -> Option<LostReplicaset> {
+        self.ring.as_ref()?.state.lost_replicasets.get(&group).copied()
     }
 
     /// Returns the replica set that owns bucket 1, which in a cluster with one replica set has all

@@ -74,6 +74,7 @@ mod load_balancing;
 mod load_budgets;
 mod locks_on_demand;
 mod long_statements;
+mod lost_replicasets;
 mod lost_responses;
 mod lost_wal_end;
 mod membership;

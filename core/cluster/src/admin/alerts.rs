@@ -251,6 +251,17 @@ fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
 
 fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut Vec<Alert>) {
     let (name, buckets) = (&set.name, view.ring.bucket_count(set.id));
+    if let Some(lost) = view.ring.lost_replicasets.get(&set.id) {
+        let remedy = match lost.heir {
+            Some(heir) => format!("replica set {} is taking them over", view.ring.group_name(heir)),
+            None => format!("start a replica set in tier {}", set.tier),
+        };
+        let text = format!(
+            "the {buckets} buckets of the lost replica set {name} are unavailable: {remedy}"
+        );
+        alerts.extend((buckets > 0).then(|| Alert::new(AlertSeverity::Outage, text)));
+        return;
+    }
     let facts = view.groups.get(&set.id);
     if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
         let text = format!(

@@ -23,6 +23,7 @@ pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
 pub use sessions_json::{activity_json, table_label};
 pub use status::status_text;
+pub use text_table::escape;
 
 /// The ring's replicated state, together with the live status of instances and Raft groups. The
 /// ring leader has all live status; other instances may have none. Missing values are shown as `-`

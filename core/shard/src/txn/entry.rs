@@ -556,11 +556,10 @@ impl ShardEntry {
                 transactions.write(&mut w);
                 w.into_bytes()
             }
-            ShardEntry::Buckets(change) => {
-                let mut w = write_header(8, 64);
-                change.write(&mut w);
-                w.into_bytes()
-            }
+            ShardEntry::Buckets(change) => format::frame(|w| {
+                w.u8(8);
+                change.write(w);
+            }),
             ShardEntry::PrepareIntents { transaction, primary } => {
                 let mut w = write_header(9, 24);
                 transaction.write(&mut w);

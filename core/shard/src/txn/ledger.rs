@@ -51,6 +51,7 @@ use basalt_base::{
     BucketId, GroupId, LogIndex, TableId, TierBuckets, Timestamp, TransactionId, Wire, wire_struct,
 };
 use basalt_cluster::homes::HOME_BUCKETS;
+use basalt_cluster::topology::LostReplicaset;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
@@ -155,6 +156,9 @@ pub enum BucketChange {
     /// On the first replica set of a tier other than the default one: starts serving all buckets of
     /// the tier, which have no rows yet.
     Found(TierBuckets),
+    /// Starts serving buckets whose rows were lost with another replica set, as empty ones. Has no
+    /// effect on a bucket that has ever reached `epoch` here. Needs format 5.
+    Adopt { buckets: Vec<BucketId>, epoch: u32 },
 }
 
 /// One part of the rows of migrating buckets. Parts are numbered from 0, and the final one has
@@ -594,6 +598,19 @@ impl Ledger {
                     tier.ids().for_each(|bucket| self.record_change(bucket));
                 }
             }
+            BucketChange::Adopt { buckets, epoch } => {
+                for bucket in buckets {
+                    let ownership = known(self, *bucket);
+                    if ownership.state != Owned && ownership.epoch < *epoch {
+                        self.set_ownership(
+                            *bucket,
+                            BucketOwnership { epoch: *epoch, state: Owned },
+                        );
+                        let has_staged_rows = matches!(ownership.state, Arriving { .. });
+                        emptied.extend(has_staged_rows.then_some(*bucket));
+                    }
+                }
+            }
             BucketChange::DropCopy => {
                 let ownership = known(self, BucketId::GLOBAL);
                 if ownership.state == Owned {
@@ -885,6 +902,12 @@ impl Wire for BucketChange {
                 listed_at.write(w);
             }
             BucketChange::DropCopy => w.u8(21),
+            BucketChange::Adopt { buckets, epoch } => {
+                w.require(LostReplicaset::FORMAT);
+                w.u8(35);
+                buckets.write(w);
+                epoch.write(w);
+            }
             BucketChange::Found(tier) => {
                 w.u8(22);
                 tier.write(w);
@@ -914,6 +937,9 @@ impl Wire for BucketChange {
             20 => BucketChange::Copied { listed_at: Wire::read(r)? },
             21 => BucketChange::DropCopy,
             22 => BucketChange::Found(Wire::read(r)?),
+            35 if r.format() >= LostReplicaset::FORMAT => {
+                BucketChange::Adopt { buckets: Wire::read(r)?, epoch: Wire::read(r)? }
+            }
             3 => BucketChange::Arrive(Wire::read(r)?),
             4 => BucketChange::Given {
                 buckets: Wire::read(r)?,
