@@ -616,7 +616,11 @@ fn a_home_is_announced_before_it_spreads_and_returns_when_it_fits() {
         ["basalt_homes_near_spread", "basalt_homes_spread"].map(|name| metric(world, 0, name))
     };
     for (percent, expected, text) in [
-        (40, [0, 0], "Nothing needs attention"),
+        (
+            40,
+            [0, 0],
+            "attention:\n  risk    rows have one copy and no backup: run `basalt backup`, or add replicas\n\n",
+        ),
         (14, [1, 0], "database basalt will spread to other replica sets"),
         (16, [0, 1], "database basalt is spread over 2 replica sets"),
     ] {

@@ -113,6 +113,8 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
     alerts.extend(outdated_index_alert(&view.ring.catalog));
+    let unprotected = super::protection::unprotected_rows(view);
+    alerts.extend(unprotected.map(|text| Alert::new(AlertSeverity::Risk, text)));
     alerts.sort();
     alerts
 }

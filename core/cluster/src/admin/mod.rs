@@ -6,6 +6,7 @@
 mod alerts;
 mod cluster_json;
 pub mod metrics;
+mod protection;
 mod sessions_json;
 mod status;
 mod text_table;

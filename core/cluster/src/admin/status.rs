@@ -7,6 +7,7 @@ use basalt_runtime::memory::MemoryUse;
 
 use super::ClusterView;
 use super::alerts::{self, Alert};
+use super::protection;
 use super::text_table::{Table, escape};
 use crate::activity::Activity;
 use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
@@ -35,6 +36,8 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
     line("instances", format!("{online} of {total} online{when}"));
     line("ring", ring(view));
     line("schema", schema(view));
+    line("copies", protection::describe_copies(view));
+    line("backup", protection::describe_backup(view));
     let mut alerts = alerts::cluster_alerts(view);
     alerts.extend(alerts::blocked_move_alerts(view, activity));
     alerts.extend(alerts::cold_storage_alerts(activity));

@@ -94,6 +94,23 @@ fn status_shows_unknown_values_as_dashes() {
 }
 
 #[test]
+fn status_says_when_rows_have_one_copy_or_no_backup() {
+    let mut sample = sample();
+    let table = crate::testing::table("t");
+    crate::testing::run(&mut sample.ring, basalt_catalog::ddl::DdlRequest::CreateTable(table))
+        .unwrap();
+    let mut assert_status = |change: fn(&mut RingState), lines: &str, has_alert: bool| {
+        change(&mut sample.ring);
+        let text = status_text(&sample.view(), &Default::default());
+        assert!(text.contains(lines), "{text}");
+        assert_eq!(text.contains("rows have one copy and no backup"), has_alert, "{text}");
+    };
+    assert_status(|_| {}, "copies       2 of each row\nbackup       none\n", false);
+    assert_status(|ring| drop(ring.instances.remove(&InstanceId(2))), "only 1 of each row", true);
+    assert_status(|ring| ring.slots.last_backup = Some(Default::default()), "0 min old", false);
+}
+
+#[test]
 fn status_escapes_control_characters_in_names() {
     let (mut sample, name) = (sample(), "a\n\u{1b}[2J\u{9b}\rb");
     let lines = status_text(&sample.view(), &Default::default()).lines().count();
