@@ -22,6 +22,8 @@
 //!   the identity must not be used again. It takes effect once its directory entry is durable.
 //! - `duplicate` explains in plain text that another process was found running under this identity,
 //!   so the directory must not be started.
+//! - `reverted` explains in plain text that the directory has gone back in time. The operator
+//!   removes it to accept the loss. `history` has the evidence for such a finding.
 //! - `joining` holds only the UUID while a join is in progress. If the instance crashes, the
 //!   cluster may already have made it the first voter of a replica set that no other instance can
 //!   start, so it rejoins with the same UUID and gets the same reply. The file is durably removed
@@ -47,6 +49,8 @@ pub const FILE: &str = "identity";
 pub const LOST_FILE: &str = "lost";
 /// The name of the file that marks the directory as a copy of a running instance.
 pub const DUPLICATE_FILE: &str = "duplicate";
+/// The name of the file that marks the directory as having gone back in time.
+pub const REVERTED_FILE: &str = "reverted";
 /// The name of the file that holds the 16-byte UUID of a join in progress.
 pub const JOINING_FILE: &str = "joining";
 /// The maximum number of bytes read from the identity file or from one of the markers next to it.

@@ -34,7 +34,7 @@ use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
 use crate::membership::message::Control;
 use crate::membership::{
-    admit, controls, duplicates, instance_startup, peer_file_update, shutdown, upgrade,
+    admit, controls, duplicates, history, instance_startup, peer_file_update, shutdown, upgrade,
 };
 use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::monitor::health;
@@ -297,6 +297,7 @@ impl Instance {
         crate::membership::memory_file::advance(&self.state);
         peer_file_update::advance(&self.state);
         duplicates::advance(&self.state);
+        history::advance(&self.state);
         upgrade::advance(&self.state);
         crate::migrations::advance(&self.state);
         crate::analyze::refresh::advance(&self.state);
@@ -463,6 +464,7 @@ impl Instance {
             }
             Body::StatusReply { .. } | Body::CommandReply { .. } => {}
             Body::Hello(hello) => state.rpc.on_hello(&mut state.env, &state.replicas, from, hello),
+            Body::History(probe) => history::on_probe(shared, state, from, probe),
             Body::Envelope(envelope) => {
                 if let Some((from, msg)) =
                     state.rpc.on_envelope(&mut state.env, &state.replicas, envelope)
@@ -505,7 +507,9 @@ impl State {
         if message.to().host() != self.env.instance_id() || idle {
             return;
         }
-        if !self.rpc.accept_sender(&self.env, &self.replicas, message.from().host(), from) {
+        if !self.rpc.accept_sender(&self.env, &self.replicas, message.from().host(), from)
+            || !history::admits(shared, self, group, &message)
+        {
             return;
         }
         if message.to().is_witness() {

@@ -159,6 +159,7 @@ fn recipe_for(name: &str) -> Recipe {
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
         "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Mistakes],
+        "IgnoreRevertedDirectory" => &[Inserts, Replicated, Mistakes],
         "OverfillFollower" => &[Mixed, Replicated, TightLimit, Mistakes],
         "TrustOwnClock" => &[Inserts, Replicated, Mistakes],
         _ => return Recipe::default(),
@@ -175,6 +176,11 @@ fn can_expose(plan: &Plan, name: &str) -> bool {
             begins_with(FaultKind::ProcessCopied) && first.is_some_and(|of| of.amount % 2 == 1)
         }
         "IgnoreShutdownFile" => begins_with(FaultKind::ProcessLostWalEnd),
+        // The peers need some report periods to learn of the writes that the disk will lose.
+        "IgnoreRevertedDirectory" => {
+            begins_with(FaultKind::ProcessRolledBack)
+                && first.is_some_and(|of| of.for_ms > Some(500))
+        }
         "OverfillFollower" => {
             begins_with(FaultKind::ProcessLowMemory) && !plan.topology.has_several_sets()
         }

@@ -91,3 +91,29 @@ def test_wal_that_is_truncated_after_a_clean_shutdown_is_refused():
         (node.directory / "shutdown").unlink()
         status, output = command(node, "verify")
         assert status == 0 and "the WAL is intact" in output, output
+
+
+def revert(node, snapshot):
+    node.stop()
+    shutil.rmtree(node.directory)
+    shutil.copytree(snapshot, node.directory)
+    node.start()
+
+
+def take_snapshot(node):
+    node.stop()
+    ignore = shutil.ignore_patterns("admin.sock")
+    snapshot = shutil.copytree(node.directory, node.directory.with_name("snapshot"), ignore=ignore)
+    node.start()
+    node.wait_ready()
+    return snapshot
+
+
+def test_reverted_only_copy_stops_until_the_loss_is_accepted():
+    with Cluster(3, factor=1) as cluster:
+        first, _, third = cluster.nodes
+        snapshot = take_snapshot(third)
+        first.admin(FILL)
+        revert(third, snapshot)
+        assert third.process.wait(15) == 1
+        assert "has gone back in time" in third.log.read_text()

@@ -107,6 +107,8 @@ canaries! {
     AcceptCopy => "identity",
     /// A starting instance ignores the end of the WAL that its last shutdown has recorded.
     IgnoreShutdownFile => "identity",
+    /// A starting instance ignores a peer that has seen more of its WAL than it has recovered.
+    IgnoreRevertedDirectory => "identity",
     /// An instance uses its own wall clock however far that is from the cluster's time.
     TrustOwnClock => "clocks",
     /// A follower takes log entries whose rows do not fit in its memory.

@@ -23,10 +23,10 @@
 //! WAL.
 //!
 //! Without a [clean shutdown](super::shutdown_file), a truncated WAL tail is indistinguishable from
-//! a crash during a write. A directory restored from an old copy looks intact too. Only a group's
-//! leader can reveal such a loss, by referring to an entry that this instance acknowledged but no
-//! longer has. The instance then records the loss next to its identity file and stops, and rejoins
-//! as a new instance on its next start.
+//! a crash during a write. A directory restored from an old copy looks intact too. Only peers can
+//! reveal such a loss: by their [marks](history), or as a leader that refers to an entry which this
+//! instance acknowledged but no longer has. The instance then records the loss next to its identity
+//! file and stops, and rejoins as a new instance on its next start.
 
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId};
@@ -43,7 +43,7 @@ use super::join::join;
 use super::peer_file_update::has_configured_peers;
 use super::recovery::start_groups;
 use super::state::peer_file::{self, PeerList};
-use super::{duplicates, upgrade};
+use super::{accepted_loss, duplicates, history, upgrade};
 use crate::atomic_file;
 use crate::identity::{self, Identity};
 use crate::phase::Phase;
@@ -124,13 +124,21 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         }
         Err(failure) => return Err(failure),
     }
-    instance.borrow().env.spawner.spawn(readiness::catch_up(instance.clone()));
+    instance.borrow().env.spawner.spawn(become_ready(instance.clone()));
     let mut state = instance.borrow_mut();
     if state.env.phase != Phase::Stopped {
         state.env.phase = Phase::Running;
         tracing::info!(address = state.env.config.address, "running");
     }
     Ok(())
+}
+
+/// Does the work that needs the other instances and must precede the first client.
+async fn become_ready(instance: InstanceHandle) {
+    if let Err(reason) = accepted_loss::finish(&instance).await {
+        return instance.borrow_mut().env.stop(reason);
+    }
+    readiness::catch_up(instance).await;
 }
 
 /// Recovers the instance from an existing data directory. Returns `false` if there is no identity
@@ -143,9 +151,12 @@ async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, Bo
     if let Some(detail) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
         return Err(BootError::Corrupt(String::from_utf8_lossy(&detail).into_owned()));
     }
+    history::check_data_directory(disk, &identity).await?;
     atomic_file::remove(disk, identity::JOINING_FILE).await?;
     start_groups(instance, disk, &identity, true).await?;
+    history::load(instance, &identity).await?;
     duplicates::check_registered_address(instance).await?;
+    history::guard(&mut instance.borrow_mut());
     Ok(true)
 }
 
@@ -243,7 +254,8 @@ async fn initialize(
 /// recoverable.
 async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError> {
     let names = disk.list(ROOT_DIR).await?;
-    let own = [identity::FILE, identity::LOST_FILE].map(str::to_owned).into_iter();
+    let own = [identity::FILE, identity::LOST_FILE, identity::REVERTED_FILE];
+    let own = own.map(str::to_owned).into_iter();
     let mut files: Vec<String> = own.filter(|name| names.contains(name)).collect();
     let mut dirs: Vec<String> = vec![QUARANTINE_DIR.into(), ROOT_DIR.into()];
     let mut data_dirs = vec![WAL_DIR.to_owned(), basalt_storage::lsm::COLD_DIR.to_owned()];

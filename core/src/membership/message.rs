@@ -349,6 +349,47 @@ wire_struct!(Hello {
     memory
 });
 
+/// The durable end of an instance's WAL at some time. An instance that has once announced a mark
+/// recovers at least that much, unless its data directory has gone back in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryMark {
+    /// The first half of the instance's UUID, because a recovery of the ring can reuse an ID.
+    pub owner: u64,
+    /// A number that rises when a loss is accepted, which voids the earlier marks.
+    pub generation: u64,
+    pub lsn: u64,
+}
+
+impl HistoryMark {
+    /// Returns whether this mark is of the same instance as `other`, and not earlier.
+    pub fn covers(&self, other: &HistoryMark) -> bool {
+        self.owner == other.owner && (self.generation, self.lsn) >= (other.generation, other.lsn)
+    }
+}
+
+/// An exchange of [marks](HistoryMark) between two instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryProbe {
+    pub from: InstanceId,
+    pub to: InstanceId,
+    /// The sender's current mark, or `None` until it has seen the recipient's earlier one.
+    pub own: Option<HistoryMark>,
+    /// The latest mark of the recipient that the sender knows, if any.
+    pub recipient: Option<HistoryMark>,
+    pub wants_reply: bool,
+    /// A term of the ring in which the sender has acknowledged entries whose loss the operator has
+    /// accepted. The leader of that term must resign.
+    pub stale_term: Option<u64>,
+}
+
+impl HistoryProbe {
+    /// The first format in which instances exchange marks.
+    pub const SINCE: FormatVersion = FormatVersion(5);
+}
+
+wire_struct!(HistoryMark { owner, generation, lsn });
+wire_struct!(HistoryProbe { from, to, own, recipient, wants_reply, stale_term });
+
 /// A message that is relayed through a third instance because there is no direct link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {

@@ -5,11 +5,13 @@
 //!                    admit ◄─┘
 //! ```
 
+pub mod accepted_loss;
 pub mod admit;
 pub mod boot_error;
 pub mod controls;
 pub mod duplicates;
 pub mod heartbeat;
+pub mod history;
 pub mod instance_startup;
 pub mod join;
 pub mod memory_file;

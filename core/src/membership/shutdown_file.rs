@@ -19,6 +19,7 @@ use basalt_runtime::DiskError;
 use basalt_storage::disk::DiskHandle;
 use basalt_storage::wal::Lsn;
 
+use super::history;
 use crate::atomic_file::{self, FileFraming, read_uuid};
 use crate::identity::{self, Identity};
 use crate::phase::Phase;
@@ -44,11 +45,16 @@ pub async fn write(instance: &InstanceHandle) {
             w.raw(identity.uuid.as_bytes());
             w.varint(state.replication.persistence.durable_lsn());
         });
+        history::announce(state);
         state.env.phase = Phase::Closing;
         let deadline = state.env.now.mono + WRITE_TIMEOUT;
         (state.env.disk.clone(), contents, state.env.deadline(deadline))
     };
-    let written = async { Some(atomic_file::write(&disk, FILE, contents).await) };
+    let written = async {
+        let written = atomic_file::write(&disk, FILE, contents).await;
+        history::save_marks(instance).await;
+        Some(written)
+    };
     let error = match wait::with_timeout(written, timer).await {
         Some(Ok(())) => return,
         Some(Err(error)) => error.message,

@@ -32,7 +32,7 @@ pub use crate::catalog_lease::message::{FenceRequest, LeaseMessage, LeaseRequest
 pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{
-    Envelope, GroupReport, Hello, Join, JoinReply, ReplicaMemory, Report,
+    Envelope, GroupReport, Hello, HistoryMark, HistoryProbe, Join, JoinReply, ReplicaMemory, Report,
 };
 pub use crate::txn::message::{
     Lookup, LookupKind, LookupResult, OutcomeNotice, ShardRequest, SnapshotCoverage, WaitingSession,
@@ -111,6 +111,8 @@ pub enum Body {
         text: String,
     },
     Hello(Hello),
+    /// The marks that reveal a reverted data directory. Needs format 5.
+    History(HistoryProbe),
     Envelope(Envelope),
     /// An operator's request to remove an instance from the cluster.
     Expel {
@@ -395,6 +397,11 @@ impl Msg {
                 w.u8(99);
                 message.write(w);
             }
+            Body::History(probe) => {
+                w.require(HistoryProbe::SINCE);
+                w.u8(103);
+                probe.write(w);
+            }
             Body::Status { request } => {
                 w.u8(9);
                 w.varint(*request);
@@ -517,6 +524,7 @@ impl Msg {
             8 => Body::Report(Box::new(Report::read(&mut r)?)),
             94 if r.format() >= cluster_clock::SINCE => Body::ClockCorrection(Wire::read(&mut r)?),
             99 if r.format() >= LEASES_SINCE => Body::CatalogLease(Wire::read(&mut r)?),
+            103 if r.format() >= HistoryProbe::SINCE => Body::History(Wire::read(&mut r)?),
             9 => Body::Status { request: r.varint()? },
             10 => Body::StatusReply { request: r.varint()?, text: r.string()? },
             11 => Body::Hello(Hello::read(&mut r)?),

@@ -103,6 +103,7 @@ mod rejected_ddl;
 mod rejoin;
 mod remote_effects;
 mod replication_connections;
+mod reverts;
 mod rolling_restart;
 mod routine_batches;
 mod routines;
@@ -323,6 +324,8 @@ fn instance_with_diverged_log_rejoins_with_new_id() {
                 "INSERT 0 1"
             ));
         }
+        // Its marks of the others would stop those instead.
+        world.nodes[2].disk.remove(basalt_core::internals::membership::state::history::FILE);
         world.start(2);
         world.run(Duration::from_secs(3));
         let stopped = world.nodes[2].stopped.clone();

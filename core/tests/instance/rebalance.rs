@@ -693,6 +693,8 @@ fn forget_migration(source: usize, to: GroupId) {
     let mut world = replica_sets(2);
     world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
     let old = world.nodes[1].disk.clone();
+    // Without new marks, the other instance does not notice the old disk.
+    world.nodes[1].drops_outgoing = |body| matches!(body, Body::History(_));
     let bucket = owned_by(&world, 0, world.state(source, |s| s.replicas.own_group()))[0];
     start_migration(&world, source, vec![bucket], to);
     world.run(Duration::from_secs(2));

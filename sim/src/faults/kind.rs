@@ -132,7 +132,7 @@ kinds! {
     95 ProcessLostWalEnd "operator.lost-wal-end" Operator OneCopy "an instance shuts down gracefully, and the end of its WAL is lost";
     96 ClockDaysAhead "operator.clock-days-ahead" Operator None "the wall clock of one instance is days ahead, and is then corrected";
     97 ProcessLowMemory "operator.low-memory" Operator None "an instance runs with a lower memory limit than the other replicas";
-    98 ProcessRolledBack "operator.rolled-back" Operator OneCopy "a follower restarts from an earlier copy of its disk";
+    98 ProcessRolledBack "operator.rolled-back" Operator OneCopy "an instance restarts from an earlier copy of its disk";
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";

@@ -141,16 +141,22 @@ fn modified_events_are_detected() {
     });
     assert_eq!(inspected, half);
 
-    let written = turn_with(&bytes, half, &is_disk);
-    let failed = differs_at(written, &|_, events| {
-        for (_, event) in events {
-            if let Event::DiskDone { result, .. } = event {
-                let message = "no".to_owned();
-                *result = Err(DiskError { kind: DiskErrorKind::Io, message });
+    // A failure of the WAL has an effect at once, unlike one of a file such as `history`.
+    let mut written = half;
+    let is_detected_at_once = (0..8).any(|_| {
+        written = turn_with(&bytes, written, &is_disk);
+        let failed = differs_at(written, &|_, events| {
+            for (_, event) in events {
+                if let Event::DiskDone { result, .. } = event {
+                    let message = "no".to_owned();
+                    *result = Err(DiskError { kind: DiskErrorKind::Io, message });
+                }
             }
-        }
+        });
+        assert!(failed >= written, "turn {failed} before {written}");
+        failed == written
     });
-    assert_eq!(failed, written);
+    assert!(is_detected_at_once);
 
     let unchanged = play(&rewritten(&bytes, half, &|_, _| {})).unwrap();
     assert_eq!(unchanged.outcome, ReplayOutcome::Same);

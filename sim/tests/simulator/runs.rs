@@ -341,13 +341,15 @@ fn lost_wal_end_and_clock_that_is_days_ahead_do_no_harm() {
 }
 
 #[test]
-fn follower_that_is_rolled_back_rejoins() {
-    let plan = plans_of_three().next().unwrap();
-    let rollbacks = (0..3).map(|node| {
-        let verdict = pass(&plan, &[fault(FaultKind::ProcessRolledBack, 100, &[node])]);
-        verdict.marks.contains_key("boot: acknowledged entries found lost")
-    });
-    assert!(rollbacks.filter(|is_noticed| *is_noticed).count() > 0);
+fn leader_or_follower_that_is_rolled_back_rejoins() {
+    let mut plan = plans_of_three().next().unwrap();
+    plan.limits.insert(Limit::ReportMs, 100);
+    for node in 0..3 {
+        let rollback = fault(FaultKind::ProcessRolledBack, 0, &[node]);
+        let verdict = pass(&plan, &[Fault { for_ms: Some(1_500), ..rollback }]);
+        let is_noticed = verdict.marks.contains_key("identity: a reverted directory stops");
+        assert!(is_noticed, "node {node}\n{}", verdict.event_log.join("\n"));
+    }
 }
 
 /// Builds the command that runs this test binary as the child process of the determinism check.

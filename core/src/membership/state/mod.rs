@@ -3,6 +3,7 @@
 pub mod catalog_lag;
 pub mod discovery;
 pub mod discovery_state;
+pub mod history;
 pub mod peer_file;
 pub mod status_report_state;
 
@@ -15,6 +16,7 @@ use basalt_shard::schema_change::ShardDraft;
 
 use self::catalog_lag::CatalogLag;
 use self::discovery_state::Discovery;
+use self::history::HistoryState;
 use self::peer_file::PeerFile;
 use self::status_report_state::ReportState;
 use crate::env::Env;
@@ -38,6 +40,7 @@ pub struct MembershipState {
     pub(super) requested_schema: CatalogVersion,
     discovery: Discovery,
     pub(super) peer_file: PeerFile,
+    pub(super) history: HistoryState,
     pub(super) format_file: FormatFile,
     pub migrations: MigrationState,
     /// The bytes that this process has last written to the `memory` file, or 0.

@@ -586,6 +586,14 @@ fn every_body_round_trips() {
     }));
     round_trip(Body::UnknownPeer { cluster: Some("other".into()) });
     round_trip(Body::UnknownPeer { cluster: None });
+    round_trip(Body::History(basalt_core::message::HistoryProbe {
+        from: InstanceId(1),
+        to: InstanceId(2),
+        own: Some(basalt_core::message::HistoryMark { owner: u64::MAX, generation: 3, lsn: 4 }),
+        recipient: None,
+        wants_reply: true,
+        stale_term: Some(5),
+    }));
     round_trip(Body::Envelope(Envelope {
         from: "a:1".into(),
         to: "b:1".into(),

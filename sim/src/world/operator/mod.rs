@@ -5,7 +5,8 @@
 //! | `duplicate` | starts a copy of a running instance's disk | ignore the copy |
 //! | `wal_damage` | damages a WAL after a clean stop | refuse to start, or have every write |
 //! | `stamps` | sets one clock days ahead | keep its stamps, or refuse a restore to that time |
-//! | this one | lowers a memory limit, or rolls a disk back | keep to the limit, or notice the loss |
+//! | `revert` | restarts an instance from an earlier disk | keep it from serving under its ID |
+//! | this one | lowers a memory limit | keep to the limit |
 //! | `commands` | expels instances, even without room | refuse, finish, or report a stall |
 //! | `refusals` | expels instances that the cluster needs | refuse |
 //! | `controls`, `statements` | moves leaders and buckets, verifies files | harm no transaction |
@@ -26,6 +27,7 @@ mod duplicate;
 mod inspection;
 mod probe;
 mod refusals;
+mod revert;
 mod stamps;
 mod statements;
 mod wal_damage;
@@ -61,6 +63,7 @@ pub(super) struct Operator {
     inspection: inspection::Inspection,
     probe: probe::Probe,
     refusals: refusals::Refusals,
+    revert: revert::Revert,
 }
 
 /// Returns the operator's clients for the fault phase of `plan`.
@@ -79,6 +82,7 @@ impl World<'_> {
         }
         self.check_stamps();
         self.check_lost_wal_ends();
+        self.watch_revert();
         self.retry_expulsions();
         self.retry_recovery();
         self.control_when_due();
@@ -114,7 +118,7 @@ impl World<'_> {
                     .insert(Limit::MemoryBytes, (bytes * fault.amount / 100).max(1));
                 self.kill_and_restart(host);
             }
-            FaultKind::ProcessRolledBack => machine.saved_image = Some(machine.disk.image()),
+            FaultKind::ProcessRolledBack => self.save_disk(host),
             kind => unreachable!("{kind:?} is not a mistake"),
         }
     }
@@ -132,9 +136,7 @@ impl World<'_> {
                 machine.config.limits.clone_from(&self.plan.limits);
                 self.kill_and_restart(host);
             }
-            // Only a leader that has seen the lost acknowledgments can notice a rollback.
-            FaultKind::ProcessRolledBack if machine.views.iter().any(|view| view.is_leader) => {}
-            FaultKind::ProcessRolledBack => self.restore_image(host, fault.kind),
+            FaultKind::ProcessRolledBack => self.revert_disk(host),
             kind => unreachable!("{kind:?} is not a mistake"),
         }
     }
