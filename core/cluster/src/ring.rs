@@ -435,7 +435,8 @@ impl RingState {
                 if *entry == SlotEntry::FinishRestore && self.slots.restore.is_some() {
                     self.pause_expiry_after_restore();
                 }
-                self.slots.apply(self.applied, entry, &self.catalog).map(done_if)
+                let format = self.format();
+                self.slots.apply(self.applied, entry, &self.catalog, format).map(done_if)
             }
             RingEntry::SetConfig { key, tier, value } => {
                 self.set_config(key, tier, value.as_deref())

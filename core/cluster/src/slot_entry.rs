@@ -1,5 +1,6 @@
 //! The ring entries that change [replication slots](crate::slots).
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, Timestamp, TransactionId, wire_enum, wire_struct};
 
 /// The use of a slot by one session.
@@ -80,6 +81,16 @@ pub enum SlotEntry {
     RecordVerification {
         has_failed: bool,
     },
+    /// Records that the reader of the slot `name` may send the transactions up to `stamp`.
+    RaiseSentLimit {
+        name: String,
+        stamp: Timestamp,
+    },
+}
+
+impl SlotEntry {
+    /// The first format with [`SlotEntry::RaiseSentLimit`].
+    pub const SENT_LIMIT_SINCE: FormatVersion = FormatVersion(5);
 }
 
 wire_struct!(SlotLease { id, pid });
@@ -100,4 +111,6 @@ wire_enum!(SlotEntry {
     12 = RecordClockError { since, until },
     #[since(4)]
     13 = RecordVerification { has_failed },
+    #[since(5)]
+    22 = RaiseSentLimit { name, stamp },
 });

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId,
     wire_struct,
@@ -50,6 +51,9 @@ pub struct Slot {
     pub confirmed: Timestamp,
     /// Whether changes that the slot needs are gone. It can then only be dropped.
     pub is_lost: bool,
+    /// A stamp beyond which no reader has sent anything, or 0 for a slot from before format 5 that
+    /// has not been read since.
+    pub sent_limit: Timestamp,
 }
 
 impl Slot {
@@ -175,13 +179,14 @@ impl SlotRegistry {
             .with_hint("Wait until pg_is_in_recovery() returns false."))
     }
 
-    /// Applies `entry`, which is at `index`, while the cluster has `catalog`, and returns whether
-    /// it changed anything.
+    /// Applies `entry`, which is at `index`, while the cluster has `catalog` and `format`, and
+    /// returns whether it changed anything.
     pub(crate) fn apply(
         &mut self,
         index: LogIndex,
         entry: &SlotEntry,
         catalog: &Arc<Catalog>,
+        format: FormatVersion,
     ) -> SqlResult<bool> {
         let before = self.by_name.clone();
         match entry {
@@ -192,6 +197,13 @@ impl SlotRegistry {
             SlotEntry::Start { name, creator, stamp, is_temporary } => {
                 let slot = self.created_by(name, *creator)?;
                 (slot.confirmed, slot.is_temporary) = (slot.confirmed.max(*stamp), *is_temporary);
+                if format >= SlotEntry::SENT_LIMIT_SINCE {
+                    slot.sent_limit = slot.sent_limit.max(*stamp);
+                }
+            }
+            SlotEntry::RaiseSentLimit { name, stamp } => {
+                let slot = self.by_name.get_mut(name).ok_or_else(|| undefined_slot(name))?;
+                slot.sent_limit = slot.sent_limit.max(*stamp);
             }
             SlotEntry::Acquire { name, previous, reader } => {
                 let slot = self.by_name.get_mut(name).ok_or_else(|| undefined_slot(name))?;
@@ -282,6 +294,7 @@ impl SlotRegistry {
             reader: None,
             confirmed: Timestamp(0),
             is_lost: false,
+            sent_limit: Timestamp(0),
         };
         self.by_name.insert(name.to_owned(), slot);
         Ok(())
@@ -355,7 +368,17 @@ impl SlotRegistry {
 }
 
 wire_struct!(Restore { source, until, began });
-wire_struct!(Slot { plugin, database, creator, is_temporary, reader, confirmed, is_lost });
+wire_struct!(Slot {
+    plugin,
+    database,
+    creator,
+    is_temporary,
+    reader,
+    confirmed,
+    is_lost,
+    #[since(5)]
+    sent_limit
+});
 wire_struct!(SlotRegistry {
     by_name,
     catalog_stamp,

@@ -149,6 +149,8 @@ impl Producer {
                     "The slot was advanced by another client, or dropped and created again.",
                 ));
         }
+        // Copied rows can be newer than the position.
+        resumed.iter().try_for_each(|cursor| reader.sent_limit.check(cursor.copy_clock))?;
         let (catalog, stamp) = (reader.catalog().clone(), reader.position().confirmed_stamp());
         let cursor = match resumed {
             Some(cursor) => cursor,
@@ -214,6 +216,7 @@ impl Producer {
             }
         }
         check_batch_size(self.out.len())?;
+        self.reader.sent_limit.raise(instance, self.cursor.copy_clock).await?;
         let clock_errors = with_ring(instance, |ring| ring.slots.clock_errors.clone())?;
         let cursor = &self.cursor;
         let end = self.open_group.is_none().then(|| Boundary {

@@ -39,6 +39,7 @@ pub fn advance(instance: &InstanceHandle) {
         return;
     }
     let now = state.env.now.mono;
+    state.feed.running_since.get_or_insert(now);
     state.backups.close_idle_streams(now);
     if let Some(change) = state.feed.due_segment_change(&state.env, &state.replicas)
         && let Ok(index) = change_feed(&state.env, &mut state.replicas, change)

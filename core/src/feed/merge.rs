@@ -175,6 +175,11 @@ impl Merge {
         self.position
     }
 
+    /// Returns the stamp at which the current round ends, or the position between two rounds.
+    pub fn round_end(&self) -> Timestamp {
+        self.round.as_ref().map_or(self.position, |round| round.through.max(self.position))
+    }
+
     /// Returns what was committed with the next stamp, or `None` at the end of a round. The
     /// position is then the end of a group. The call can be canceled, and repeated after an error.
     pub async fn next(&mut self, instance: &InstanceHandle) -> SqlResult<Option<Committed>> {

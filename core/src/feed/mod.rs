@@ -20,7 +20,7 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`span`], [`position`] |
+//! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`span`], [`position`], [`sent_limit`] |
 //! | a replica set's leader | [`source`] |
 //! | every instance | [`maintenance`] |
 
@@ -29,6 +29,7 @@ pub mod maintenance;
 pub mod merge;
 pub(crate) mod message;
 pub mod reader;
+pub mod sent_limit;
 pub mod slots;
 pub mod source;
 pub mod span;

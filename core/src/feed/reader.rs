@@ -32,6 +32,7 @@ use basalt_types::schema::{RelationKind, TableDef, TableRef};
 use super::change_merge::{ChangeMerge, RecordedChange};
 use super::merge::{Committed, Merge, Pace, ReadSlot, is_temporary};
 use super::position::{Position, group_end};
+use super::sent_limit::{SentLimit, start_stamp};
 use super::slots::{IfActive, SlotClient, with_ring};
 use super::span::Span;
 use super::state::Lease;
@@ -206,6 +207,8 @@ pub struct FeedReader {
     next_change: Position,
     /// The stamp up to which the consumer may confirm the feed.
     returned: Timestamp,
+    /// The stamp beyond which nothing may be returned until the ring has recorded a later one.
+    pub sent_limit: SentLimit,
 }
 
 impl FeedReader {
@@ -213,7 +216,7 @@ impl FeedReader {
     /// is later.
     ///
     /// # Errors
-    /// As [`SlotClient::acquire`].
+    /// `55000` if `from` is of a [lost history](super::sent_limit), or as [`SlotClient::acquire`].
     pub async fn open(
         client: SlotClient<'_>,
         name: &str,
@@ -222,9 +225,18 @@ impl FeedReader {
         if_active: IfActive,
     ) -> SqlResult<FeedReader> {
         let (lease, slot) = client.acquire(name, if_active).await?;
+        let mut sent_limit = SentLimit::of(name, &slot);
+        // A client of logical decoding may skip to a position that it has learned in another way.
+        // A revert restarts every instance, so a position of the lost history precedes that start.
+        if scope == FeedScope::Storage || from.confirmed_stamp() < start_stamp(client.instance) {
+            sent_limit.check(from.confirmed_stamp())?;
+        }
         // A round advances all clocks beyond its start, which a client must not be able to choose.
         let latest = super::slots::current_position(client.instance).await?;
         let returned = slot.confirmed.max(from.min(latest).confirmed_stamp());
+        if returned > slot.confirmed {
+            sent_limit.raise(client.instance, returned).await?;
+        }
         let slot = ReadSlot { name: name.to_owned(), lease: lease.slot };
         Ok(FeedReader {
             merge: with_ring(client.instance, |ring| Merge::new(ring, slot, returned))??,
@@ -237,6 +249,7 @@ impl FeedReader {
             open_group: None,
             next_change: Position(0),
             returned,
+            sent_limit,
         })
     }
 
@@ -281,6 +294,10 @@ impl FeedReader {
     /// `55000` if the slot is invalidated, and `55006` or `42704` if it is taken over or dropped.
     pub async fn next(&mut self, instance: &InstanceHandle) -> SqlResult<FeedEvent> {
         loop {
+            let round_end = group_end(self.merge.round_end());
+            if !self.events.is_empty() && !self.sent_limit.allows(round_end) {
+                self.sent_limit.raise(instance, round_end).await?;
+            }
             if let Some(event) = self.events.pop_front() {
                 match event {
                     FeedEvent::Commit(group) => {
@@ -325,6 +342,7 @@ impl FeedReader {
         }
         let span = self.merge.next_span(instance, bytes_max).await?;
         if let Some(span) = &span {
+            self.sent_limit.raise(instance, span.through).await?;
             self.returned = span.through;
         }
         Ok(span)

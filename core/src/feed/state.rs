@@ -30,6 +30,8 @@ pub struct FeedState {
     /// Whether entries are being proposed to the ring.
     pub(super) is_updating_slots: bool,
     pub(super) next_slot_update: Mono,
+    /// When this process began to run, or `None` while it starts.
+    pub(super) running_since: Option<Mono>,
 }
 
 impl FeedState {

@@ -2,6 +2,7 @@
 
 mod databases;
 mod delegation;
+mod histories;
 
 use basalt_backup::archive::{self, Backup};
 use basalt_backup::backup::{Mode, Options, back_up};

@@ -565,3 +565,26 @@ fn the_publication_of_a_live_copy_is_independent_of_pgoutput_slots() {
     session.expect(&read("live"), "ERROR 0A000");
     session.expect(&read("p"), "SELECT 1");
 }
+
+#[test]
+fn copy_stops_when_its_source_has_gone_back_in_time() {
+    for sets in [1, 2] {
+        let mut pair = pair_of([sets, 1], &[CREATE_GLOBAL]);
+        assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+        pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+        let old = Vec::from_iter(pair.source.nodes.iter().map(|node| node.disk.clone()));
+        (0..1_000).for_each(|_| pair.step());
+        pair.change_source("update g set v = 1");
+        pair.wait_for(BALANCES, "sum=100000,0.", "sum=100000,1.");
+
+        pair.lose_source_and_restart_copy();
+        (0..sets).for_each(|at| reverts::revert(&mut pair.source, at, &old[at]));
+        pair.source.run(Duration::from_secs(3));
+        pair.source.connect(0, CONN);
+        pair.change_source("delete from account where id > 500");
+        pair.is_source_lost = false;
+        let error = "select last_error from pg_stat_subscription_stats";
+        pair.wait_for(error, "", "has never sent the position");
+        assert!(pair.ask_copy(BALANCES).contains("sum=100000,1."));
+    }
+}

@@ -171,3 +171,29 @@ fn slot_is_read_only_in_its_database() {
     session.run("\\c basalt");
     assert_eq!(session.run(read), "data\nSELECT 0");
 }
+
+#[test]
+fn position_of_a_lost_history_is_refused_but_not_one_that_precedes_a_crash() {
+    let mut world = cluster();
+    let create = "CREATE_REPLICATION_SLOT s LOGICAL test_decoding NOEXPORT_SNAPSHOT";
+    world.expect(1, STREAM, &[(create, "consistent_point")]);
+    let old = [0, 1, 2].map(|at| world.nodes[at].disk.clone());
+    world.expect(1, STREAM, &[(START, "W")]);
+    world.expect(0, SQL, &[("insert into t values (1, 'lost')", "INSERT 0 1")]);
+    world.assert_received(1, STREAM, "lost");
+    world.expect(0, SQL, &[("select '<' || sent_lsn || '>' from pg_stat_replication", "/")]);
+    let (response, _) = world.response(0, SQL).unwrap();
+    let sent = response.rsplit_once('<').unwrap().1.split_once('>').unwrap().0;
+    let resume = format!("START_REPLICATION SLOT s LOGICAL {sent}");
+
+    let crashed = [0, 1, 2].map(|at| world.nodes[at].disk.clone());
+    for (disks, is_refused) in [(crashed, false), (old, true)] {
+        (0..3).for_each(|at| reverts::revert(&mut world, at, &disks[at]));
+        world.run(Duration::from_secs(3));
+        world.connect(0, SQL);
+        world.expect(0, SQL, &[("insert into t values (2, 'new')", "INSERT 0 1")]);
+        connect_for_replication(&mut world, 1, STREAM);
+        let expected = if is_refused { "has never sent the position" } else { "new" };
+        world.expect(1, STREAM, &[(&resume, expected)]);
+    }
+}

@@ -319,6 +319,7 @@ fn slow_or_lost_slots_and_an_old_backup_raise_alerts() {
         reader: None,
         confirmed,
         is_lost: false,
+        sent_limit: confirmed,
     };
     let (active, lost) =
         (Slot { reader: Some(creator), ..idle.clone() }, Slot { is_lost: true, ..idle.clone() });
