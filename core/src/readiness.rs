@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, Term};
+use basalt_cluster::RingState;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 
@@ -83,6 +84,12 @@ pub async fn catch_up(instance: InstanceHandle) {
 fn may_accept_clients(state: &mut State) -> bool {
     if !state.env.clock.is_agreed() {
         state.membership.report_now(&state.env);
+        return false;
+    }
+    // The entry that names a clone would also drop the slots that its clients have created.
+    if state.replicas.cluster_format() >= RingState::DETACHMENT_FORMAT
+        && state.replicas.is_unnamed_clone(&state.env)
+    {
         return false;
     }
     // The clients of a copy would change the data of the cluster that it was copied from.

@@ -339,6 +339,7 @@ fn choose(mut backups: Vec<Backup>, options: &Options) -> SqlResult<Backup> {
     if backups.is_empty() {
         return Err(refused(format!("there is no complete {subject} at this location")));
     }
+    check_one_cluster(&backups)?;
     let end = |backup: &Backup| backup.latest().unwrap_or(Timestamp::MAX);
     let Some(until) = options.until else {
         // The end of a damaged backup may be unknown, so only its start is compared.
@@ -359,13 +360,29 @@ fn choose(mut backups: Vec<Backup>, options: &Options) -> SqlResult<Backup> {
     backups.retain(|backup| {
         backup.earliest.is_some_and(|first| (first..=end(backup)).contains(&until))
     });
-    if backups.iter().any(|backup| backup.origin.cluster != backups[0].origin.cluster) {
-        return Err(refused(format!("backups of several clusters cover {}", format_stamp(until)))
-            .with_hint("Choose a backup by its ID."));
-    }
     let missing =
         || refused(format!("no {subject} covers {}", format_stamp(until))).with_detail(ranges);
     backups.into_iter().max_by_key(|backup| backup.damage.is_none()).ok_or_else(missing)
+}
+
+/// Checks that `backups` are all of one cluster. The newest could otherwise be that of a clone.
+///
+/// # Errors
+/// `55000`, with the last backup of each cluster.
+fn check_one_cluster(backups: &[Backup]) -> SqlResult<()> {
+    // The cluster of a backup is unknown if its object `start` is damaged.
+    let known = backups.iter().filter(|backup| !backup.origin.cluster.is_nil());
+    let last: BTreeMap<_, _> = known.map(|backup| (backup.origin.cluster, backup)).collect();
+    if last.len() <= 1 {
+        return Ok(());
+    }
+    let describe = |backup: &&Backup| {
+        let (name, cluster, id) = (&backup.origin.cluster_name, backup.origin.cluster, &backup.id);
+        format!("The last backup of cluster \"{name}\" ({cluster}) is {id}.")
+    };
+    Err(refused("this location has backups of several clusters".to_owned())
+        .with_detail(Vec::from_iter(last.values().map(describe)).join(" "))
+        .with_hint("Choose a backup by its ID, with --backup."))
 }
 
 struct Job<'a, S, O> {

@@ -52,6 +52,7 @@ pub mod admin;
 pub mod bucket_moves;
 pub mod bucket_owners;
 pub mod catalog_history;
+mod detachment;
 pub mod draft;
 pub mod draft_registry;
 pub mod expiry_activity;

@@ -33,7 +33,6 @@ use crate::bucket_moves::BucketMove;
 use crate::bucket_owners::{BucketOwners, BucketRange};
 use crate::catalog_history::{CatalogChange, apply_change};
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
-use crate::expiry_pause::PauseCause;
 use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::slots::{SlotEntry, SlotRegistry};
 use crate::tiers::CopyChoices;
@@ -373,17 +372,7 @@ impl RingState {
                 self.cluster.iter_mut().for_each(|cluster| cluster.recovered_commits.extend(ids));
                 Ok(Applied::Done)
             }
-            RingEntry::RenameCluster { uuid, name } => {
-                if let Some(cluster) = &mut self.cluster {
-                    // Every instance of a clone proposes this entry.
-                    let is_first = cluster.uuid != *uuid;
-                    (cluster.uuid, cluster.name) = (*uuid, name.clone());
-                    if is_first {
-                        self.pause_expiry(PauseCause::Clone);
-                    }
-                }
-                Ok(Applied::Done)
-            }
+            RingEntry::RenameCluster { uuid, name } => Ok(self.rename_cluster(*uuid, name)),
             RingEntry::DefineTiers(new) => self.define_tiers(new).map(done_if),
             RingEntry::AssignBuckets { set } => self.assign_buckets(*set),
             RingEntry::SetArbiter { set, arbiter } => self.set_arbiter(*set, *arbiter),

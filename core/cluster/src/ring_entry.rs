@@ -166,7 +166,8 @@ pub enum RingEntry {
         order: u64,
         destinations: Vec<GroupId>,
     },
-    /// Gives a cluster that consists of detached copies its own UUID and name. Needs format 4.
+    /// Gives a cluster that consists of detached copies its own UUID and name. Needs format 4. From
+    /// format 5 on, it also disables the inherited subscriptions and drops the inherited slots.
     RenameCluster {
         uuid: Uuid,
         name: String,

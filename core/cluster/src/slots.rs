@@ -315,6 +315,13 @@ impl SlotRegistry {
         self.trim_history();
     }
 
+    /// Drops all slots, and the records of backups.
+    pub(crate) fn forget_consumers(&mut self) {
+        self.by_name.clear();
+        (self.last_backup, self.has_failed_verification) = (None, false);
+        self.trim_history();
+    }
+
     /// Returns whether there is a slot for logical decoding, as opposed to a backup or live copy.
     pub fn has_decoding_slot(&self) -> bool {
         self.by_name.values().any(|slot| slot.plugin != CLUSTER_PLUGIN)

@@ -113,6 +113,9 @@ fn execute<'a>(
         && let Some(request) = ddl.publisher_request()
     {
         return Box::pin(async move {
+            if let Err(error) = subscriptions::check_own_subscriptions(instance) {
+                return failed(error);
+            }
             let engine = subscriptions::engine(instance);
             let result = subscription_statement::execute(&engine, call, request).await;
             Outcome { result, barrier: None }

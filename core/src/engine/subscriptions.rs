@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::replication::SubscriptionDef;
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_runtime::Completion;
@@ -27,6 +27,19 @@ pub fn engine(instance: &InstanceHandle) -> Rc<dyn SubscriberEngine> {
     Rc::new(InstanceEngine::new(instance.clone()))
 }
 
+/// Checks that the subscriptions of `instance` may contact their publishers.
+///
+/// # Errors
+/// `55000` in a clone whose subscriptions still name the slots of its origin.
+pub fn check_own_subscriptions(instance: &InstanceHandle) -> SqlResult<()> {
+    let state = instance.borrow();
+    if !state.replicas.is_unnamed_clone(&state.env) {
+        return Ok(());
+    }
+    let message = "a detached cluster cannot use subscriptions until its upgrade is finalized";
+    Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+}
+
 impl SubscriberEngine for InstanceEngine {
     fn subscriptions(&self) -> Rc<RefCell<Subscriptions>> {
         self.instance.borrow().logical.subscriptions.clone()
@@ -34,7 +47,9 @@ impl SubscriberEngine for InstanceEngine {
 
     fn assigned_subscriptions(&self) -> BTreeMap<u32, Arc<SubscriptionDef>> {
         let state = &*self.instance.borrow();
-        let may_run = state.env.phase == Phase::Running && state.replicas.caught_up;
+        let may_run = state.env.phase == Phase::Running
+            && state.replicas.caught_up
+            && !state.replicas.is_unnamed_clone(&state.env);
         let Some(ring) =
             state.replicas.ring.as_ref().filter(|_| may_run && state.replicas.leads_own_group())
         else {

@@ -180,7 +180,8 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
 /// cluster's format allows it.
 fn renaming(identity: &Identity, ring: &RingState) -> Option<RingEntry> {
     let (uuid, name) = (identity.cluster, &identity.detachment.as_ref()?.cluster_name);
-    let is_due = ring.cluster.as_ref()?.uuid != uuid && ring.format() >= FormatVersion(4);
+    let is_due =
+        ring.cluster.as_ref()?.uuid != uuid && ring.format() >= RingState::DETACHMENT_FORMAT;
     is_due.then(|| RingEntry::RenameCluster { uuid, name: name.clone() })
 }
 

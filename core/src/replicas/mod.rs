@@ -24,6 +24,7 @@ use self::bucket_map::BucketMap;
 use self::catalog_clock::CatalogClock;
 use self::leader::LeaderState;
 use self::ring_replica::RingReplica;
+use crate::env::Env;
 use crate::term_scoped::TermScoped;
 
 /// The local replicas, and the state that is derived from them.
@@ -81,6 +82,13 @@ impl Replicas {
             return member.leader();
         }
         self.ring.as_ref()?.state.replicasets.get(&group)?.current_master
+    }
+
+    /// Returns whether this instance is part of a clone whose ring still has the UUID, the
+    /// subscriptions and the slots of its origin.
+    pub fn is_unnamed_clone(&self, env: &Env) -> bool {
+        let cluster = self.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
+        cluster.zip(env.identity.as_ref()).is_some_and(|(ring, own)| ring.uuid != own.cluster)
     }
 
     pub fn applied_positions(&self) -> impl Iterator<Item = (GroupId, LogIndex)> + use<> {

@@ -40,3 +40,52 @@ fn new_backup_begins_after_a_revert_but_not_after_a_crash() {
         assert_eq!(target.sql("select * from t"), "2 a", "{kind:?}");
     }
 }
+
+/// Returns a cluster on detached copies of the disks of `original`.
+fn clone_of(original: &Cluster) -> Cluster {
+    let mut clone = Cluster::empty(original.world.nodes.len(), 60);
+    clone.world.run(Duration::from_nanos(original.world.now));
+    let mut disks = disks_of(original);
+    for disk in &mut disks {
+        disk.close_all();
+        basalt_core::offline::detach(|operation| disk.run(operation).unwrap(), "staging").unwrap();
+    }
+    restart_from(&mut clone, &disks);
+    clone
+}
+
+#[test]
+fn clone_has_neither_the_slots_nor_the_subscriptions_nor_the_backups_of_its_origin() {
+    const SUBSCRIPTIONS: &str = "select subenabled, subslotname from pg_subscription";
+    for sets in [1, 3] {
+        let (mut original, mut store) = (Cluster::empty(sets, 60), Store::new());
+        original.run("create table t as select 'production' as name");
+        let production = original.back_up(&mut store, Mode::Incremental).unwrap().id;
+        original.run("create database other");
+        original.connect("admin", "other");
+        original.run("create subscription s connection 'host=h' publication p with (connect = off)");
+        original.run("alter subscription s enable");
+        assert_eq!(original.sql(SUBSCRIPTIONS), "t s");
+
+        let mut clone = clone_of(&original);
+        assert_eq!(clone.slots(), 0);
+        clone.run("update t set name = 'staging'");
+        clone.back_up(&mut store, Mode::Incremental).unwrap();
+        clone.connect("admin", "other");
+        assert_eq!(clone.sql(SUBSCRIPTIONS), "f null");
+        assert_eq!(clone.sql("alter subscription s enable"), "55000");
+        clone.run("drop subscription s");
+        assert!(clone.world.nodes.iter().all(|node| node.network_requests.is_empty()));
+        let disks = disks_of(&clone);
+        restart_from(&mut clone, &disks);
+        assert_eq!(clone.slots(), 1);
+
+        let mut target = Cluster::empty(1, 60);
+        let error = target.restore(&mut store, None).unwrap_err();
+        let detail = error.fields.detail.clone().unwrap();
+        assert!(detail.contains(&production) && detail.contains("\"staging\""), "{error:?}");
+        let options = restore::Options { backup: Some(production), ..Default::default() };
+        run_blocking(restore(&mut target, &mut store, &options)).unwrap();
+        assert_eq!(target.sql("select name from t"), "production");
+    }
+}
