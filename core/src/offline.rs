@@ -13,10 +13,12 @@ use std::rc::Rc;
 use basalt_runtime::{DiskError, DiskOp, DiskResult, Executor};
 use basalt_storage::DiskHandle;
 use basalt_storage::wal::{self, Lsn, WalError};
+use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::atomic_file;
 use crate::identity::{self, Identity};
+use crate::membership::detachment::{REPLACED_FILES, kept_name};
 use crate::membership::shutdown_file;
 use crate::membership::state::peer_file;
 
@@ -44,6 +46,7 @@ pub fn detach(
     block_on(execute, async move |disk: DiskHandle| {
         let mut identity = read_identity(&disk).await?;
         if identity.detachment.as_ref().is_none_or(|done| done.cluster_name != name) {
+            keep_replaced_files(&disk).await?;
             identity = identity.detached(&name);
             atomic_file::write(&disk, identity::FILE, identity.encode()).await?;
         }
@@ -54,6 +57,57 @@ pub fn detach(
         }
         Ok(identity.cluster)
     })
+}
+
+/// Copies the files that [`detach`] replaces, unless an earlier call has done so.
+async fn keep_replaced_files(disk: &DiskHandle) -> Result<(), OfflineError> {
+    if has_kept_identity(disk).await? {
+        return Ok(());
+    }
+    for file in REPLACED_FILES {
+        match read_small_file(disk, file).await? {
+            Some(contents) => atomic_file::write(disk, &kept_name(file), contents).await?,
+            None => atomic_file::remove(disk, &kept_name(file)).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns a data directory to the cluster from which it was detached, and returns that cluster's
+/// UUID.
+///
+/// # Errors
+/// The directory was not detached or has since run in the new cluster, or the disk fails.
+pub fn undo_detach(execute: impl FnMut(DiskOp) -> DiskResult) -> Result<Uuid, OfflineError> {
+    block_on(execute, async |disk: DiskHandle| {
+        if !has_kept_identity(&disk).await? {
+            let reason = match read_identity(&disk).await?.detachment {
+                Some(_) => "the directory has already run as part of a separate cluster",
+                None => "the directory is not detached",
+            };
+            return Err(OfflineError(reason.into()));
+        }
+        // The identity goes last, so that an interrupted call can be repeated.
+        for file in REPLACED_FILES {
+            if let Some(contents) = read_small_file(&disk, &kept_name(file)).await? {
+                atomic_file::write(&disk, file, contents).await?;
+                atomic_file::remove(&disk, &kept_name(file)).await?;
+            }
+        }
+        Ok(read_identity(&disk).await?.cluster)
+    })
+}
+
+/// Returns whether [`detach`] has kept an identity, and the instance has not since rejoined under
+/// a new one.
+async fn has_kept_identity(disk: &DiskHandle) -> Result<bool, OfflineError> {
+    let uuid = read_identity(disk).await?.uuid;
+    let kept = read_small_file(disk, &kept_name(identity::FILE)).await?;
+    Ok(kept.is_some_and(|bytes| Identity::decode(bytes).is_ok_and(|kept| kept.uuid == uuid)))
+}
+
+async fn read_small_file(disk: &DiskHandle, name: &str) -> Result<Option<Bytes>, DiskError> {
+    atomic_file::read(disk, name, peer_file::MAX_BYTES).await
 }
 
 /// Reads the WAL as a restart would, without changing it. Returns the number of its last record.

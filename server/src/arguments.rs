@@ -476,7 +476,12 @@ pub struct DetachArguments {
     /// Name of the new cluster. Give the same name to all copies that belong together, and another
     /// name to each further clone
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
-    pub cluster_name: String,
+    #[arg(required_unless_present = "undo")]
+    pub cluster_name: Option<String>,
+    /// Return a directory that was detached by mistake to its cluster. This is possible until it
+    /// has run in the new one
+    #[arg(long, conflicts_with_all = ["cluster_name", "wal_is_copied"])]
+    pub undo: bool,
     /// Confirm that the symbolic link wal in the directory leads to a copy of the write-ahead log,
     /// and not to the original's. Required if the original was started with --wal-dir
     #[arg(long)]

@@ -13,13 +13,21 @@ use crate::{instance_options, print_stdout};
 
 /// Runs `basalt detach`, which makes a copied data directory part of a separate cluster.
 pub fn detach(arguments: &DetachArguments) -> Result<ExitCode> {
-    let DetachArguments { data_dir, cluster_name, wal_is_copied } = arguments;
+    let DetachArguments { data_dir, cluster_name, undo, wal_is_copied } = arguments;
+    let Some(cluster_name) = cluster_name.as_ref().filter(|_| !undo) else {
+        return for_each_instance(data_dir, |files| {
+            let uuid = offline::undo_detach(|operation| files.run(&operation))?;
+            Ok(format!("belongs to its original cluster again ({uuid})"))
+        });
+    };
     if !wal_is_copied {
         check_wal_is_inside(data_dir)?;
     }
     for_each_instance(data_dir, |files| {
         let uuid = offline::detach(|operation| files.run(&operation), cluster_name)?;
-        Ok(format!("belongs to cluster {cluster_name} ({uuid})"))
+        Ok(format!(
+            "belongs to cluster {cluster_name} ({uuid}); until it runs, --undo reverses this"
+        ))
     })
 }
 

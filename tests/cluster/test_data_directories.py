@@ -117,3 +117,16 @@ def test_reverted_only_copy_stops_until_the_loss_is_accepted():
         revert(third, snapshot)
         assert third.process.wait(15) == 1
         assert "has gone back in time" in third.log.read_text()
+
+
+def test_original_that_is_detached_by_mistake_returns_to_its_cluster():
+    with Cluster(3) as cluster:
+        node = cluster.nodes[2]
+        node.stop()
+        assert command(node, "detach", "--cluster-name", "staging")[0] == 0
+        status, output = command(node, "detach", "--undo")
+        assert status == 0 and "its original cluster" in output, output
+        cluster.nodes[0].admin(FILL)
+        node.start()
+        node.wait_ready()
+        assert node.value("SELECT count(*) FROM t") == "50"

@@ -43,7 +43,7 @@ use super::join::join;
 use super::peer_file_update::has_configured_peers;
 use super::recovery::start_groups;
 use super::state::peer_file::{self, PeerList};
-use super::{accepted_loss, duplicates, history, upgrade};
+use super::{accepted_loss, detachment, duplicates, history, upgrade};
 use crate::atomic_file;
 use crate::identity::{self, Identity};
 use crate::phase::Phase;
@@ -135,10 +135,14 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
 
 /// Does the work that needs the other instances and must precede the first client.
 async fn become_ready(instance: InstanceHandle) {
-    if let Err(reason) = accepted_loss::finish(&instance).await {
-        return instance.borrow_mut().env.stop(reason);
+    let prepared = async {
+        detachment::make_final(&instance).await?;
+        accepted_loss::finish(&instance).await
+    };
+    match prepared.await {
+        Ok(()) => readiness::catch_up(instance).await,
+        Err(reason) => instance.borrow_mut().env.stop(reason),
     }
-    readiness::catch_up(instance).await;
 }
 
 /// Recovers the instance from an existing data directory. Returns `false` if there is no identity

@@ -9,6 +9,7 @@ pub mod accepted_loss;
 pub mod admit;
 pub mod boot_error;
 pub mod controls;
+pub mod detachment;
 pub mod duplicates;
 pub mod heartbeat;
 pub mod history;

@@ -249,3 +249,36 @@ fn detach_copies(kind: TableKind) {
     world.connect(joined, A);
     world.expect(joined, A, &[("select 'n=' || count(*) || '.' from t", "n=10.")]);
 }
+
+#[test]
+fn detachment_can_be_undone_until_the_new_cluster_has_run() {
+    use basalt_core::offline::{detach, undo_detach};
+    let mut world = with_rows(three_instances());
+    world.kill(2);
+    let disk = &mut world.nodes[2].disk;
+    assert!(undo_detach(|operation| disk.run(operation).unwrap()).is_err());
+    for name in ["staging", "testing"] {
+        detach(|operation| disk.run(operation).unwrap(), name).unwrap();
+    }
+    // Alone, it elects no leader.
+    world.start(2);
+    world.run(Duration::from_secs(3));
+    world.kill(2);
+    let disk = &mut world.nodes[2].disk;
+    undo_detach(|operation| disk.run(operation).unwrap()).unwrap();
+    assert!(disk.paths().iter().all(|path| !path.ends_with(".attached")));
+    world.start(2);
+    world.run(Duration::from_secs(3));
+    assert_originals_serve(&mut world, 3);
+
+    let mut world = with_rows(cluster_of(1, 1, |_| {}));
+    world.kill(0);
+    let disk = &mut world.nodes[0].disk;
+    detach(|operation| disk.run(operation).unwrap(), "staging").unwrap();
+    world.start(0);
+    world.run(Duration::from_secs(1));
+    world.kill(0);
+    let disk = &mut world.nodes[0].disk;
+    let refusal = undo_detach(|operation| disk.run(operation).unwrap()).unwrap_err();
+    assert!(refusal.0.contains("has already run"), "{refusal:?}");
+}
