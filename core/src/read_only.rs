@@ -7,7 +7,7 @@
 //! planned with a catalog from after the parameter was set. Schema changes are checked again by the
 //! ring leader.
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::DdlRequest;
 use basalt_cluster::parameters::read_only_error;
 use basalt_plan::{Ddl, Plan, Prepared};
@@ -26,9 +26,20 @@ pub fn check_cluster_writable(
     let command = write_command(&prepared.plan);
     let writes = command.is_some() || !prepared.access.relations.writes.is_empty();
     match writes && is_read_only_for(replicas, context) && !is_allowed(prepared) {
-        true => Err(read_only_error(command.unwrap_or("this statement"))),
+        true => Err(refusal(replicas, command.unwrap_or("this statement"))),
         false => Ok(()),
     }
+}
+
+#[cold]
+fn refusal(replicas: &Replicas, command: &str) -> SqlError {
+    let error = read_only_error(command);
+    if !replicas.ring.as_ref().is_some_and(|ring| ring.state.is_protected_copy()) {
+        return error;
+    }
+    error
+        .with_detail("The cluster is a live copy of another.")
+        .with_hint("Write to its source, or drop the subscription to release the copy.")
 }
 
 /// Returns whether `read_only` is set and applies to the session of `context`.

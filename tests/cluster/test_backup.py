@@ -240,7 +240,9 @@ def test_copy_follows_until_it_diverges():
         on_blue("DROP ROLE owner; INSERT INTO t VALUES (1, 1);\n")
         wait_for(lambda: green.live().value("SELECT count(*) FROM t"), "1")
         assert green.live().value("SELECT subowner::regrole FROM pg_subscription") == "admin"
-        on_green("ALTER TABLE t ADD note text;\n")
+        with pytest.raises(RuntimeError, match="is a live copy"):
+            on_green("ALTER TABLE t ADD note text;\n")
+        on_green("ALTER SYSTEM SET read_only = off;\nALTER TABLE t ADD note text;\n")
         on_blue("INSERT INTO t VALUES (2, 2);\n")
         wait_for(lambda: green.live().value("SELECT count(*) FROM t"), "2")
         assert "is failing" not in green.command("status")

@@ -307,6 +307,8 @@ pub struct Description {
     pub fingerprint: u64,
     /// The restore that is in progress, if any.
     pub restore: Option<RestorePoint>,
+    /// Whether the cluster is or was a live copy whose clients could write.
+    pub is_modified_copy: bool,
 }
 
 /// Returns the encoding of `value`.
@@ -434,4 +436,13 @@ wire_struct!(Boundary {
 });
 wire_struct!(RestorePoint { backup, until });
 wire_struct!(Apply { point, expected, position, changes });
-wire_struct!(Description { cluster, cluster_name, stamp, is_empty, fingerprint, restore });
+wire_struct!(Description {
+    cluster,
+    cluster_name,
+    stamp,
+    is_empty,
+    fingerprint,
+    restore,
+    #[since(5)]
+    is_modified_copy
+});

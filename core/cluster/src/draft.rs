@@ -94,9 +94,10 @@ impl Resolution {
 }
 
 impl RingState {
-    /// Returns whether the parameter `read_only` is set.
+    /// Returns whether the parameter `read_only` is set, or the cluster is a protected live copy.
     pub fn is_read_only(&self) -> bool {
         self.config.iter().any(|((key, _), value)| key == READ_ONLY && value == "true")
+            || self.slots.live_copy.subscription.is_some() && self.is_protected_copy()
     }
 
     /// Resolves `change` without applying it. New objects get OIDs from `first_oid` on, and changed

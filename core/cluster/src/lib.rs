@@ -19,6 +19,7 @@
 //! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
 //! | [`draft`], [`draft_registry`] | uncommitted catalog changes, and the ring's record of them |
 //! | [`slots`], [`catalog_history`] | replication slots, and the history of the catalog that they need |
+//! | `live_copy`, `detachment` | the protection of a live copy, and the separation of a clone from its origin |
 //! | [`feed_position`] | the positions in the change feed that clients see |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
@@ -61,6 +62,7 @@ pub mod feed_position;
 pub mod governor;
 pub mod health;
 pub mod homes;
+mod live_copy;
 pub mod load;
 mod lost_replicasets;
 pub mod parameters;

@@ -359,6 +359,7 @@ impl RingState {
         }
         let applied = self.apply_entry(entry)?;
         self.choose_heirs();
+        self.track_live_copy(entry);
         if applied == Applied::Done && entry.may_change_topology() {
             self.topology_version = index;
         }

@@ -85,6 +85,21 @@ pub struct Restore {
     pub began: LogIndex,
 }
 
+/// Whether a cluster follows another, and whether its clients could write meanwhile.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LiveCopyState {
+    /// The OID of the subscription to the source, or `None` if the cluster is not a copy.
+    pub subscription: Option<u32>,
+    /// Whether writes were allowed while the cluster was a copy. This outlasts the subscription,
+    /// until the cluster becomes the source of a backup or another copy.
+    pub was_writable: bool,
+}
+
+impl LiveCopyState {
+    /// The first format in which the ring has this state.
+    pub const SINCE: FormatVersion = FormatVersion(5);
+}
+
 /// The replication slots of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotRegistry {
@@ -106,6 +121,7 @@ pub struct SlotRegistry {
     pub clock_errors: Vec<(Timestamp, Timestamp)>,
     /// Whether the last verification of the backups has failed.
     pub has_failed_verification: bool,
+    pub live_copy: LiveCopyState,
 }
 
 /// The number of periods with wrong stamps that are remembered.
@@ -374,6 +390,7 @@ impl SlotRegistry {
     }
 }
 
+wire_struct!(LiveCopyState { subscription, was_writable });
 wire_struct!(Restore { source, until, began });
 wire_struct!(Slot {
     plugin,
@@ -398,4 +415,6 @@ wire_struct!(SlotRegistry {
     clock_errors,
     #[since(4)]
     has_failed_verification,
+    #[since(5)]
+    live_copy,
 });

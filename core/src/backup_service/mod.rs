@@ -186,6 +186,7 @@ async fn describe(instance: &InstanceHandle) -> SqlResult<Description> {
             is_empty: ring.catalog.is_empty(),
             fingerprint: ring.catalog.portable()?.fingerprint(),
             restore: ring.slots.restore.as_ref().map(point_of),
+            is_modified_copy: ring.slots.live_copy.was_writable,
         })
     })?
 }

@@ -259,11 +259,19 @@ impl Statement<'_> {
         Ok(!self.wait(upstream.query(&sql)).await?.is_empty())
     }
 
-    /// Fails with `55000` unless this cluster has the same catalog as `source`.
+    /// Fails with `55000` unless this cluster has the same catalog as `source`, and neither was
+    /// writable as a copy.
     async fn check_same_catalog(&self, source: &mut Upstream) -> SqlResult<()> {
         let theirs: Description =
             self.wait(cluster_source::call(source, &Request::Describe)).await?;
-        let own = self.engine.ring_for(self.call.context)?.catalog.portable()?;
+        let ring = self.engine.ring_for(self.call.context)?;
+        if theirs.is_modified_copy || ring.slots.live_copy.was_writable {
+            let message = "the clusters may have different rows, because one was opened for \
+                           writes while it was a live copy";
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Make a new copy in an empty cluster, with copy_data = true."));
+        }
+        let own = ring.catalog.portable()?;
         if own.fingerprint() == theirs.fingerprint { Ok(()) } else { Err(diverged("the catalog")) }
     }
 

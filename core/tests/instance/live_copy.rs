@@ -588,3 +588,33 @@ fn copy_stops_when_its_source_has_gone_back_in_time() {
         assert!(pair.ask_copy(BALANCES).contains("sum=100000,1."));
     }
 }
+
+#[test]
+fn copy_is_read_only_until_it_is_released_and_one_that_was_opened_says_so() {
+    const DELETE: &str = "delete from account where id > 500";
+    for is_opened in [false, true] {
+        let mut pair = pair_of([1, 2], &[CREATE_GLOBAL]);
+        // An earlier switchover leaves this setting behind.
+        pair.ask_copy("alter system set read_only = off");
+        assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+        pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+        for statement in [DELETE, "create table own ()", "truncate g"] {
+            let response = pair.ask_copy(statement);
+            assert!(response.contains("25006") && response.contains("live copy"), "{response}");
+        }
+        if is_opened {
+            pair.ask_copy("alter system set read_only = off");
+            assert!(pair.ask_copy(DELETE).contains("DELETE 500"));
+        }
+        let status = controls::ask(&mut pair.copy, Body::Status { request: 1 }).unwrap();
+        assert_eq!(status.contains("was opened for writes"), is_opened, "{status}");
+        assert!(pair.ask_copy("drop subscription standby").contains("DROP SUBSCRIPTION"));
+
+        let mut pair = Pair::new(pair.copy, pair.source);
+        pair.last_conn = ConnId(1_000);
+        let response = pair.ask_copy(&format!("{SUBSCRIBE} with (copy_data = false)"));
+        let expected = if is_opened { "may have different rows" } else { "CREATE SUBSCRIPTION" };
+        assert!(response.contains(expected), "{response}");
+        pair.change_source(DELETE);
+    }
+}

@@ -237,6 +237,11 @@ fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
         );
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
+    if slots.live_copy.subscription.is_some() && slots.live_copy.was_writable {
+        let text = "this live copy was opened for writes, and may differ from its source: do not \
+                    switch over to it";
+        alerts.push(Alert::new(AlertSeverity::Risk, text.to_owned()));
+    }
     if slots.has_failed_verification {
         let text = "a backup is damaged or has lost its newest objects: take a new one, and run \
                     `basalt backup verify --connect` again";
