@@ -106,10 +106,10 @@ impl ClusterClock {
     }
 
     /// Returns the microseconds since the last jump ahead, if that was a mistake which has been
-    /// corrected. Returns 0 otherwise, or if the jump preceded the start of this process.
-    pub fn since_wrong_jump_us(&self) -> u64 {
+    /// corrected. Returns `None` otherwise, or if the jump preceded the start of this process.
+    pub fn since_wrong_jump_us(&self) -> Option<u64> {
         let at = self.jumped_at.filter(|_| self.is_set_back);
-        at.map_or(0, |at| self.local.mono.since(at).as_micros() as u64)
+        at.map(|at| self.local.mono.since(at).as_micros() as u64)
     }
 
     fn set_epoch(&mut self, epoch: i64) {

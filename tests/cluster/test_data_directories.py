@@ -1,9 +1,10 @@
-"""Copied and truncated data directories lose no data without an error."""
+"""Copied, reverted and truncated data directories lose no data without an error."""
 
 import copy
 import shutil
 import subprocess
 
+from tests.cluster.test_backup import basalt, empty_cluster, sockets
 from tests.harness.cluster import Cluster, free_ports
 
 FILL = "CREATE TABLE t (id int PRIMARY KEY);\n" + "".join(
@@ -112,11 +113,34 @@ def take_snapshot(node):
 def test_reverted_only_copy_stops_until_the_loss_is_accepted():
     with Cluster(3, factor=1) as cluster:
         first, _, third = cluster.nodes
-        snapshot = take_snapshot(third)
+        cluster.wait_balanced()
         first.admin(FILL)
+        snapshot = take_snapshot(third)
+        first.admin("INSERT INTO t SELECT generate_series(100, 199);\n")
         revert(third, snapshot)
         assert third.process.wait(15) == 1
         assert "has gone back in time" in third.log.read_text()
+        (third.directory / "reverted").unlink()
+        third.start()
+        third.wait_ready()
+        assert first.value("SELECT count(*) FROM t WHERE id < 100") == "50"
+
+
+def test_backup_of_a_reverted_cluster_starts_over(tmp_path):
+    with Cluster(1) as cluster, empty_cluster() as target:
+        node = cluster.nodes[0]
+        back_up = ["backup", *sockets(cluster), "--to", tmp_path, "--incremental"]
+        node.admin("CREATE TABLE t (id int PRIMARY KEY, code text UNIQUE);\n")
+        basalt(*back_up)
+        snapshot = take_snapshot(node)
+        node.admin("INSERT INTO t VALUES (1, 'a');\n")
+        basalt(*back_up)
+        revert(node, snapshot)
+        node.wait_ready()
+        node.admin("INSERT INTO t VALUES (2, 'a');\n")
+        basalt(*back_up)
+        basalt("restore", *sockets(target), "--from", tmp_path)
+        assert target.nodes[0].value("SELECT array_agg(id) FROM t") == "{2}"
 
 
 def test_original_that_is_detached_by_mistake_returns_to_its_cluster():

@@ -23,6 +23,8 @@ pub struct Options {
     pub backup: Option<String>,
     /// The stamp of the last transaction to restore, or `None` for all.
     pub until: Option<Timestamp>,
+    /// Whether `until` is a position, which unlike a time does not depend on correct clocks.
+    pub is_position: bool,
     /// The only database to restore, or `None` for the whole cluster.
     pub database: Option<Selection>,
 }
@@ -138,7 +140,7 @@ async fn prepare<O: ObjectStore>(
         (None, Some(damage)) => return Err(damage.clone()),
         (None, None) => backup.latest().unwrap_or_default(),
     };
-    if resumed.is_none() {
+    if resumed.is_none() && !options.is_position {
         check_clock(&backup, &backups, until)?;
     }
     session.report(Progress::Verifying(&backup.id));
@@ -317,10 +319,14 @@ fn check_clock(backup: &Backup, all: &[Backup], until: Timestamp) -> SqlResult<(
         "cannot restore to {}, because the cluster's clock had been wrong",
         format_stamp(until)
     );
-    let (first, last) = (format_stamp(*first), format_stamp(*last));
+    let first = match first {
+        Timestamp(0) => "an unknown time".to_owned(),
+        first => format_stamp(*first),
+    };
+    let last = format_stamp(*last);
     Err(refused(message)
         .with_detail(format!("The commits from {first} to {last} have no usable times."))
-        .with_hint("Choose a time outside that period, or restore to the end of a backup."))
+        .with_hint("Choose a time outside that period, a position, or the end of a backup."))
 }
 
 /// Returns the backup that `options` select. A damaged backup is not passed over, because the user

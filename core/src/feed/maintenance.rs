@@ -227,7 +227,11 @@ fn due_clock_error(env: &Env, replicas: &Replicas, ring: &RingState) -> Option<S
         && replicas.is_shard_leader(env);
     // Until the time has caught up, each commit advances the stamp by a fraction of a microsecond.
     let until = Timestamp::from_micros(stamp.micros() + CLOCK_TOLERANCE_US);
-    let since = Timestamp::from_micros(now.saturating_sub(env.clock.since_wrong_jump_us()));
+    let since = match env.clock.since_wrong_jump_us() {
+        Some(elapsed_us) => Timestamp::from_micros(now.saturating_sub(elapsed_us)),
+        // The clock may have been wrong ever since the previous error, or from the beginning.
+        None => ring.slots.clock_errors.last().map_or(Timestamp(0), |(since, _)| *since),
+    };
     is_due.then_some(SlotEntry::RecordClockError { since, until })
 }
 

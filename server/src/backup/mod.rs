@@ -72,7 +72,8 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
         restore::Selection { source, name }
     });
     let subject = database.as_ref().map(|selection| format!("database {} from ", selection.name));
-    let options = restore::Options { backup: arguments.backup, until, database };
+    let is_position = arguments.lsn.is_some();
+    let options = restore::Options { backup: arguments.backup, until, is_position, database };
     let point = complete(restore::restore(&mut session, &mut store, &options))?;
     drop(session);
     print_stdout(&format!(

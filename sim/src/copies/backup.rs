@@ -189,7 +189,7 @@ fn check_restore_to_time(
     let until = Timestamp::from_micros(EPOCH_US + (marks_ns[mark] + CLOCK_ERROR_NS) / 1_000);
     let mut target = Target::start(rng)?;
     target.cluster.backup_objects.clone_from(store);
-    let options = restore::Options { backup: None, until: Some(until), database: None };
+    let options = restore::Options { until: Some(until), ..Default::default() };
     match run_blocking(restore::restore(&mut target, store, &options)) {
         Err(error) if error.state == SqlState::ObjectNotInPrerequisiteState => return Ok(()),
         done => done.map_err(|error| format!("restoring to {until} fails: {error:?}"))?,
@@ -220,7 +220,7 @@ fn restore(
 ) -> Result<Target, String> {
     let mut target = Target::start(rng)?;
     target.cluster.backup_objects.clone_from(store);
-    let options = restore::Options { backup: Some(backup.to_owned()), until, database: None };
+    let options = restore::Options { backup: Some(backup.to_owned()), until, ..Default::default() };
     run_blocking(restore::restore(&mut target, store, &options))
         .map_err(|error| format!("restoring backup {backup} fails: {error:?}"))?;
     Ok(target)
@@ -244,7 +244,8 @@ fn check_one_database(
     }
     let before = dump::of_database(&mut target)?;
     let database = Some(restore::Selection { source: "basalt".into(), name: "restored".into() });
-    let options = restore::Options { backup: Some(backup.to_owned()), until: None, database };
+    let options =
+        restore::Options { backup: Some(backup.to_owned()), database, ..Default::default() };
     run_blocking(restore::restore(&mut target, store, &options))
         .map_err(|error| format!("restoring a database of backup {backup} fails: {error:?}"))?;
     sometimes!("backup: one database is restored into a cluster in use");

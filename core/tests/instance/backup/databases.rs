@@ -13,8 +13,12 @@ impl Cluster {
         until: Option<Timestamp>,
     ) -> SqlResult<()> {
         let database = Some(Selection { source: "basalt".into(), name: name.into() });
-        run_blocking(restore(self, store, &restore::Options { backup: None, until, database }))
-            .map(drop)
+        run_blocking(restore(
+            self,
+            store,
+            &restore::Options { until, database, ..Default::default() },
+        ))
+        .map(drop)
     }
 
     /// Returns the [dump](Cluster::dump) of `database`, without OIDs.

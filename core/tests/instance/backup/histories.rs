@@ -63,7 +63,8 @@ fn clone_has_neither_the_slots_nor_the_subscriptions_nor_the_backups_of_its_orig
         let production = original.back_up(&mut store, Mode::Incremental).unwrap().id;
         original.run("create database other");
         original.connect("admin", "other");
-        original.run("create subscription s connection 'host=h' publication p with (connect = off)");
+        original
+            .run("create subscription s connection 'host=h' publication p with (connect = off)");
         original.run("alter subscription s enable");
         assert_eq!(original.sql(SUBSCRIPTIONS), "t s");
 
@@ -87,5 +88,35 @@ fn clone_has_neither_the_slots_nor_the_subscriptions_nor_the_backups_of_its_orig
         let options = restore::Options { backup: Some(production), ..Default::default() };
         run_blocking(restore(&mut target, &mut store, &options)).unwrap();
         assert_eq!(target.sql("select name from t"), "production");
+    }
+}
+
+#[test]
+fn restore_refuses_a_time_at_which_the_clock_of_an_earlier_process_was_ahead() {
+    for is_corrected_while_down in [false, true] {
+        let (mut source, mut store) = (Cluster::empty(1, 60), Store::new());
+        source.run("create table t (id int primary key)");
+        source.back_up(&mut store, Mode::Incremental).unwrap();
+        source.world.nodes[0].clock_offset_us = crate::clocks::DAY_US;
+        source.world.run(Duration::from_secs(1));
+        source.run("insert into t select generate_series(1, 100)");
+        let true_time = Timestamp::from_micros(EPOCH_US + source.world.now / 1_000);
+        source.world.run(Duration::from_secs(1));
+        if is_corrected_while_down {
+            source.world.nodes[0].clock_offset_us = 0;
+        }
+        let disks = disks_of(&source);
+        restart_from(&mut source, &disks);
+        source.world.nodes[0].clock_offset_us = 0;
+        source.world.run(Duration::from_secs(1));
+        source.back_up(&mut store, Mode::Incremental).unwrap();
+
+        let mut target = Cluster::empty(1, 60);
+        let error = target.restore(&mut store, Some(true_time)).unwrap_err();
+        assert!(error.message.contains("clock had been wrong"), "{error}");
+        let options =
+            restore::Options { until: Some(true_time), is_position: true, ..Default::default() };
+        run_blocking(restore(&mut target, &mut store, &options)).unwrap();
+        assert_eq!(target.sql("select count(*) from t"), "0");
     }
 }
