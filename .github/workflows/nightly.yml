@@ -90,9 +90,11 @@ jobs:
   programs:
     runs-on: ubuntu-latest
     container: rust:1-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - run: bash .ci/nightly
 
   deployment:

@@ -21,7 +21,7 @@ echo "$command" >> "$CALLS"
 """
 IN_TREE = "tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
 ON_PATH = """cargo psql initdb pgbench curl openssl valgrind age systemd-analyze ps
-    slapd chromium promtool git faketime strace javac checkstyle shellcheck"""
+    slapd chromium promtool git tar faketime strace javac checkstyle shellcheck"""
 # The start of each command that a script must run.
 CHECKS = {
     "run": [
