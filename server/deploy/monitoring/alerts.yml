@@ -237,7 +237,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Expired rows cannot be deleted
+          summary: Expired rows cannot be deleted, or expiry is paused
           description: See last_error in basalt_stat_expiry.
       - alert: BasaltSubscriptionFailing
         # The value is briefly 0 during each retry.
