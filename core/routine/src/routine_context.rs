@@ -504,8 +504,7 @@ impl RoutineContext<'_> {
                     ..outer
                 });
                 let count = self.run_in_engine(prepared, params, rows);
-                let has_side_effects = transaction.routines.get().has_side_effects;
-                transaction.routines.set(RoutineState { has_side_effects, ..outer });
+                transaction.routines.set(outer);
                 count
             }
             _ => self.run_in_engine(prepared, params, rows),
@@ -626,10 +625,6 @@ impl RoutineContext<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         transaction.enter_statement(transaction.is_read_committed());
-        // A delegated statement returns to its session before it runs such a function.
-        if prepared.access.effects.may_wait && !self.context.is_remote {
-            transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
-        }
         let count = self.run_statement(prepared, params, rows)?;
         self.check_confinement(transaction)?;
         if matches!(prepared.plan, Plan::Ddl(..)) && prepared.procedural.is_none() {
@@ -688,7 +683,7 @@ fn only_reads(prepared: &Prepared) -> bool {
 /// Returns whether `transaction` has had effects that a rollback does not undo, and therefore must
 /// not be retried.
 fn has_side_effects(transaction: &Transaction) -> bool {
-    transaction.routines.get().has_side_effects || transaction.lasting_calls.get() > 0
+    transaction.lasting_calls.get() > 0
 }
 
 impl SqlRunner for RoutineContext<'_> {

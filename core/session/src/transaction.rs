@@ -189,8 +189,6 @@ pub struct RoutineState {
     pub is_committing: bool,
     /// Whether the transaction is read-only, even for code that runs with other settings.
     pub is_read_only: bool,
-    /// Whether a statement may have had an effect that a rollback does not undo.
-    pub has_side_effects: bool,
 }
 
 /// The consistency of a transaction's reads across replica sets.

@@ -51,9 +51,7 @@ pub fn run(
             run_statements(routine_context, plan, arguments)
         }),
     };
-    transaction
-        .routines
-        .update(|RoutineState { has_side_effects, .. }| RoutineState { has_side_effects, ..outer });
+    transaction.routines.set(outer);
     routine_context.check_transaction().and(outputs)
 }
 

@@ -276,3 +276,27 @@ fn unlock_takes_effect_before_its_statement_waits_for_another_lock() {
          a: select pg_advisory_unlock_all() => SELECT 1",
     );
 }
+
+#[test]
+fn routine_is_retried_unless_its_waiting_function_has_a_lasting_effect() {
+    for (call, result, total, locks) in [
+        ("pg_advisory_xact_lock(1)", "SELECT 1", 12, 0),
+        ("pg_try_advisory_xact_lock_shared(1)", "SELECT 1", 12, 0),
+        ("pg_blocking_pids(1)", "SELECT 1", 12, 0),
+        ("pg_advisory_lock(1)", "could not retry", 11, 1),
+    ] {
+        // The update conflicts with the first read, because it waits for another one.
+        run_local_and_forwarded(&format!(
+            "a: create function bump() returns int language plpgsql as $$ declare seen int; begin \
+                  select v into seen from t where id = 1; perform {call}; \
+                  update t set v = seen + 1 where id = 1; return seen; end $$ => CREATE FUNCTION
+             b: begin; update t set v = v + 1 where id = 1 => UPDATE 1
+             a: select bump() => ...
+             b: commit => COMMIT
+             a => {result}
+             c: select 'v=' || v from t where id = 1 => v={total}
+             c: select 'n=' || count(*) from pg_locks where locktype = 'advisory' => n={locks}
+             a: select pg_advisory_unlock_all() => SELECT 1"
+        ));
+    }
+}
