@@ -246,6 +246,8 @@ impl Instance {
             let is_full = self.run_tasks();
             let progressed = self.state.borrow_mut().drive_groups();
             crate::feed::maintenance::after_apply(&self.state);
+            let state = &*self.state.borrow();
+            state.blocked_tasks.wake_released(state);
             has_more_work = progressed || self.executor.has_ready();
             if !has_more_work || is_full && !progressed {
                 break;

@@ -23,8 +23,6 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 const LEADERLESS_PAUSE: Duration = Duration::from_millis(250);
 /// The interval at which a blocked or sleeping statement checks for interrupts and deadlines.
 pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval for polling whether the WAL is durable.
-const WAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Sleeps for [`RETRY_DELAY`].
 pub async fn pause(instance: &InstanceHandle) {
@@ -39,6 +37,35 @@ pub async fn pause_for(instance: &InstanceHandle, time: Duration) {
         state.env.sleep_until(at)
     };
     pause.await;
+}
+
+/// Waits for the turn in which `is_blocked` becomes false, but at most until `deadline` and for
+/// [`INTERRUPT_POLL_INTERVAL`]. The caller then checks its timeouts and its condition again,
+/// because another task may have been first.
+pub async fn for_release(
+    instance: &InstanceHandle,
+    deadline: Mono,
+    is_blocked: impl Fn(&State) -> bool + 'static,
+) {
+    let (released, timer) = {
+        let state = &mut *instance.borrow_mut();
+        assert!(is_blocked(state), "a task that is not blocked would be woken in every round");
+        let released = state.blocked_tasks.add(&state.env.spawner, Box::new(is_blocked));
+        let at = deadline.min(state.env.now.mono + INTERRUPT_POLL_INTERVAL);
+        (released, state.env.sleep_until(at))
+    };
+    with_timeout(released, timer).await;
+}
+
+/// Waits until `is_blocked` is false, or until `deadline`.
+pub async fn while_blocked(
+    instance: &InstanceHandle,
+    deadline: Mono,
+    is_blocked: impl Fn(&State) -> bool + Clone + 'static,
+) {
+    while is_blocked(&instance.borrow()) && instance.borrow().env.now.mono < deadline {
+        for_release(instance, deadline, is_blocked.clone()).await;
+    }
 }
 
 /// Runs `wait` with the deadline that `allowance` leaves, and deducts the time that it takes.
@@ -95,19 +122,10 @@ pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
 /// Waits until all WAL records appended so far are durable, or the instance has stopped.
 pub async fn wait_wal_durable(instance: &InstanceHandle) {
     let target = instance.borrow().replication.persistence.wal().map_or(0, |wal| wal.last_lsn().0);
-    loop {
-        let pause = {
-            let state = &mut *instance.borrow_mut();
-            if state.env.phase == Phase::Stopped
-                || state.replication.persistence.durable_lsn() >= target
-            {
-                return;
-            }
-            let at = state.env.now.mono + WAL_POLL_INTERVAL;
-            state.env.sleep_until(at)
-        };
-        pause.await;
-    }
+    let is_pending = move |state: &State| {
+        state.env.phase != Phase::Stopped && state.replication.persistence.durable_lsn() < target
+    };
+    while_blocked(instance, Mono::NEVER, is_pending).await;
 }
 
 /// Returns `response` once the replica set's log is committed up to `index`, or immediately if that

@@ -126,7 +126,12 @@ async fn serve(
         } else if try_append(&mut instance.borrow_mut(), request, writes)? {
             (rest, deadline) = (&rest[count..], instance.borrow().env.leader_wait_deadline());
         } else {
-            write_admission::pause(instance).await;
+            let tables: Vec<TableId> = request.versions.iter().map(|(id, _)| *id).collect();
+            if instance.borrow().admission().write_delay_for_tables(&tables).is_some() {
+                write_admission::wait_for_writes_to(instance, tables).await;
+            } else {
+                wait::pause(instance).await;
+            }
         }
     }
     Ok(())

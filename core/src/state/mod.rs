@@ -18,6 +18,8 @@
 //! A field is public only if it is a component that guards its own data, such as `rpc.requests`, or
 //! belongs to a plain value that is passed between subsystems, such as a `LoadedSnapshot`.
 
+mod blocked_tasks;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -37,6 +39,7 @@ use basalt_shard::txn::receipts::{Receipt, WriteId};
 use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
+use self::blocked_tasks::BlockedTasks;
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
 use crate::backup_service::state::LiveCopyState;
@@ -150,6 +153,7 @@ pub struct State {
     pub user_code: &'static dyn RoutineRunner,
     pub backups: Rc<dyn BackupService>,
     pub deadlines: Deadlines,
+    pub blocked_tasks: BlockedTasks<State>,
     pub rpc: RpcState,
     pub notifications: NotificationDelivery,
     pub membership: MembershipState,
@@ -207,6 +211,7 @@ impl State {
             user_code,
             backups,
             deadlines: Deadlines::default(),
+            blocked_tasks: BlockedTasks::default(),
             rpc: RpcState::new(boot),
             membership: MembershipState::default(),
             quorum_loss: QuorumLossState::default(),

@@ -300,3 +300,19 @@ fn routine_is_retried_unless_its_waiting_function_has_a_lasting_effect() {
         ));
     }
 }
+
+#[test]
+fn statement_continues_in_the_turn_that_releases_its_table() {
+    let (holder, waiter) = (ConnId(1), ConnId(2));
+    let (mut world, [leader, ..]) = three_clients(false);
+    for (delay_ms, release) in [(3, "rollback"), (210, "commit"), (333, "rollback to s")] {
+        world.expect(leader, holder, &[("begin; savepoint s; lock table t", "LOCK TABLE")]);
+        world.query(leader, waiter, "select * from t");
+        world.run(Duration::from_millis(delay_ms));
+        assert!(!world.is_ready(leader, waiter));
+        world.expect(leader, holder, &[(release, "Z")]);
+        let time_of = |conn| world.response(leader, conn).unwrap().1;
+        assert!(world.received(leader, waiter, "SELECT 3"));
+        assert!(time_of(waiter) <= time_of(holder), "{release}");
+    }
+}

@@ -223,12 +223,17 @@ pub async fn run(
             let has_timeout = reason.has_timeout(&instance.borrow().replicas);
             // The pauses between the queries about a transaction in doubt count too.
             was_in_doubt = reason == WriteDelay::LargeTransaction && (has_timeout || was_in_doubt);
+            let reached = statement.side_effects.reached_tables.borrow().clone();
+            let access = &statement.prepared.access;
+            let waiting =
+                wait::boxed(|| write_admission::wait_for_statement(instance, access, &reached));
+            let waiting = wait::unless_interrupted(interrupt, waiting);
             if has_timeout && allowance.is_spent() {
                 return Some((Err(reason.error()), None));
             } else if has_timeout || was_in_doubt {
-                wait::within(instance, &mut allowance, |_| write_admission::pause(instance)).await;
+                wait::within(instance, &mut allowance, |_| waiting).await;
             } else {
-                write_admission::pause(instance).await;
+                waiting.await;
             }
             if !instance.borrow().can_run_locally(statement.prepared) {
                 return None;

@@ -107,8 +107,6 @@ pub struct CommitFreezes {
     pub by_transaction: BTreeMap<TransactionId, Freeze>,
     /// The earliest time for the next freeze.
     pub not_before: Mono,
-    /// The writers to wake at the next thaw.
-    pub writers: Vec<Resolver<()>>,
 }
 
 impl CommitFreezes {

@@ -290,16 +290,17 @@ impl<'a> LargeCommit<'a> {
         basalt_runtime::sometimes!("transaction: committed in several entries");
         self.log_intents(writes, orders).await?;
         self.next_turn().await?;
-        let is_frozen = |state: &State| match self.primary {
+        let (primary, tables) = (self.primary, self.tables.clone());
+        let is_frozen = move |state: &State| match primary {
             // Other participants must not wait, because the snapshot may wait for the primary.
             Some(primary) if primary == state.replicas.own_group() => {
                 state.admission().has_freeze()
             }
             Some(primary) => state.admission().has_freeze_without(primary),
-            None => self.tables.iter().any(|table| state.admission().is_frozen(*table)),
+            None => tables.iter().any(|table| state.admission().is_frozen(*table)),
         };
         while is_frozen(&self.instance.borrow()) {
-            write_admission::pause(self.instance).await;
+            write_admission::wait_while(self.instance, is_frozen.clone()).await;
             self.next_turn().await?;
         }
         let state = &mut *self.instance.borrow_mut();
@@ -585,6 +586,12 @@ impl<'a> LargeCommit<'a> {
         let admitted = wait_for_memory(self.instance, wanted, self.interrupt);
         admitted.await.map_err(LargeCommitError::Failed)?;
         let deadline = self.instance.borrow().env.leader_wait_deadline();
+        let mut tables: Vec<TableId> = writes.iter().map(|write| write.table).collect();
+        tables.dedup();
+        tables.extend(is_deferred.then_some(TableId::DEFERRED_WRITES));
+        let is_delayed = move |state: &State| {
+            state.cold.is_write_delayed(&state.replicas, tables.iter().copied())
+        };
         loop {
             self.next_turn().await?;
             {
@@ -596,16 +603,14 @@ impl<'a> LargeCommit<'a> {
                 if needs_disk && state.disk_space.is_low(&state.env, &state.replicas) {
                     return Err(LargeCommitError::Failed(state.disk_space.full_error()));
                 }
-                let tables = writes.iter().map(|write| write.table);
-                let tables = tables.chain(is_deferred.then_some(TableId::DEFERRED_WRITES));
-                if !state.cold.is_write_delayed(&state.replicas, tables) {
+                if !is_delayed(&state) {
                     return Ok(());
                 }
                 if state.cold.has_flush_failed() && state.env.now.mono >= deadline {
                     return Err(LargeCommitError::Failed(WriteDelay::ColdBuffersFull.error()));
                 }
             }
-            write_admission::pause(self.instance).await;
+            write_admission::wait_while(self.instance, is_delayed.clone()).await;
         }
     }
 

@@ -168,7 +168,7 @@ async fn commit_in_one_phase(
             if let Err(error) = checked {
                 return abort(error);
             }
-            write_admission::pause(instance).await;
+            write_admission::wait_for_commit_of(instance, progress.id).await;
             continue;
         }
         let validated = validate_definitions(&instance.borrow().replicas, transaction);
@@ -394,7 +394,7 @@ pub async fn handle_commit(
         if let Err(error) = interrupt.check().and(checked) {
             return abort(error);
         }
-        write_admission::pause(instance).await;
+        write_admission::wait_for_commit_of(instance, progress.id).await;
     }
     let held = commit_if_small(&mut instance.borrow_mut(), group, &request);
     let held = match held {

@@ -18,8 +18,6 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::message::SnapshotCoverage;
 use crate::wait;
 
-/// The interval at which a reader checks whether the freezes and commits before it have ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum duration of a freeze, and of the pause after it.
 pub const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// The ratio of the pause after a freeze to its duration, if it has delayed a writer.
@@ -29,9 +27,7 @@ const PAUSES_PER_FREEZE: u32 = 15;
 /// replica sets, so a reader waits for all of them before it freezes any.
 pub async fn wait_for_turn(instance: &InstanceHandle) {
     let deadline = instance.borrow().env.now.mono + FREEZE_MAX;
-    while instance.borrow().admission().has_freeze() && instance.borrow().env.now.mono < deadline {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    wait::while_blocked(instance, deadline, |state| state.admission().has_freeze()).await;
     let not_before =
         instance.borrow().replicas.current_leader_state().map(|leader| leader.freezes.not_before);
     sleep_until(instance, not_before.unwrap_or_default()).await;
@@ -68,44 +64,29 @@ pub async fn begin(
         }
         let Some(leader) = state.replicas.current_leader_state_mut() else { return };
         // Writers wait from the first of overlapping freezes to the last.
-        let overlapping = leader.freezes.by_transaction.values().filter(|other| other.until > now);
-        let since = overlapping.map(|other| other.since).fold(now, Mono::min);
-        let freeze = Freeze { coverage, since, until, has_delayed_writer: false, in_doubt };
+        let (mut since, mut has_delayed_writer) = (now, false);
+        for other in leader.freezes.by_transaction.values().filter(|other| other.until > now) {
+            since = since.min(other.since);
+            has_delayed_writer |= other.has_delayed_writer;
+        }
+        let freeze = Freeze { coverage, since, until, has_delayed_writer, in_doubt };
         leader.freezes.by_transaction.insert(transaction, freeze);
-        // A freeze that has expired leaves its writers behind. Those that still wait register
-        // again.
-        leader.freezes.writers.clear();
         undecided
     };
-    let is_draining = |state: &State| {
-        state.env.now.mono < until && undecided.iter().any(|id| state.replicas.has_prepared(*id))
-    };
-    while is_draining(&instance.borrow()) {
+    if !undecided.is_empty() {
         basalt_runtime::sometimes!("statement: global snapshot waits for a commit decision");
-        wait::pause_for(instance, POLL_INTERVAL).await;
+        let is_draining =
+            move |state: &State| undecided.iter().any(|id| state.replicas.has_prepared(*id));
+        wait::while_blocked(instance, until, is_draining).await;
     }
 }
 
-/// Waits for the next thaw, or until it is time to check for interrupts and expired freezes. Timers
-/// alone would not do, because a freeze within one data center is shorter than their resolution.
-pub async fn wait_for_thaw(instance: &InstanceHandle) {
-    let (thawed, timer) = {
-        let state = &mut *instance.borrow_mut();
-        let (thawed, resolver) = state.env.spawner.completion();
-        let Some(leader) = state.replicas.current_leader_state_mut() else { return };
-        leader.freezes.writers.push(resolver);
-        (thawed, state.env.sleep_until(state.env.now.mono + wait::INTERRUPT_POLL_INTERVAL))
-    };
-    wait::with_timeout(thawed, timer).await;
-}
-
-/// Records that a writer is waiting. Returns whether there is a freeze that may be the reason.
-pub fn note_delayed_writer(env: &Env, replicas: &mut Replicas) -> bool {
-    let now = env.now.mono;
-    let Some(leader) = replicas.current_leader_state_mut() else { return false };
-    let freezes = &mut leader.freezes.by_transaction;
-    freezes.values_mut().for_each(|freeze| freeze.has_delayed_writer = true);
-    leader.freezes.active(now).next().is_some()
+/// Records that a writer is waiting, for which any freeze may be the reason.
+pub fn note_delayed_writer(replicas: &mut Replicas) {
+    let Some(leader) = replicas.current_leader_state_mut() else { return };
+    for freeze in leader.freezes.by_transaction.values_mut() {
+        freeze.has_delayed_writer = true;
+    }
 }
 
 /// Ends the freeze of `transaction`.
@@ -118,9 +99,6 @@ pub fn thaw(env: &Env, replicas: &mut Replicas, transaction: TransactionId) -> S
     let freezes = &mut replicas.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
     let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
     freezes.by_transaction.retain(|_, freeze| freeze.until > now);
-    for writer in freezes.writers.drain(..) {
-        writer.resolve(());
-    }
     let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
     let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
     freezes.not_before = freezes.not_before.max(now + pause);

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TransactionId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_cluster::activity::WaitEvent;
 use basalt_exec::constraints::constraint_locks::is_pseudo_bucket;
 use basalt_runtime::Mono;
@@ -19,12 +19,12 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::deadlocks;
 use super::table_admission::{TableUse, wait_for_tables};
-use super::write_admission::wait_for_resolution;
+use super::write_admission::{wait_for_resolution, wait_for_writes_to};
 use crate::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, yield_if_slice_spent};
 
-/// The interval at which a blocked request checks whether its tables are writable.
+/// The interval at which a prepare that waits for a large commit renews its place at the gate.
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The conflict that prevents a transaction from locking rows.
@@ -33,8 +33,8 @@ pub enum LockConflict {
     Row(LockRequest),
     /// This prepared transaction has written one of the rows.
     Prepared(TransactionId),
-    /// Write admission currently blocks one of the tables.
-    Table,
+    /// Write admission currently blocks one of these tables.
+    Table(Vec<TableId>),
     /// A table lock of another transaction conflicts with this use of a table.
     TableLock(TableUse),
 }
@@ -76,11 +76,13 @@ impl LockAcquirer<'_> {
                     // The wait also ends with the term, but a schema change's fence outlasts it.
                     instance.borrow().replicas.leading_term()?;
                 }
-                Some(LockConflict::Table) => {
+                Some(LockConflict::Table(tables)) => {
                     let deadline = allowance.deadline(instance.borrow().env.now.mono);
                     instance.borrow().admission().check_blocker_in_doubt(deadline)?;
-                    let pause = |_| wait::pause_for(instance, LOCK_POLL_INTERVAL);
-                    wait::within(instance, &mut allowance, pause).await;
+                    let admitted = |_| {
+                        wait::unless_interrupted(interrupt, wait_for_writes_to(instance, tables))
+                    };
+                    wait::within(instance, &mut allowance, admitted).await;
                 }
             }
         }

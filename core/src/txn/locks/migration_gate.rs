@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use basalt_base::{InstanceId, LogIndex, SqlResult, Term, TransactionId};
+use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::RowWait;
 
@@ -17,8 +18,6 @@ use crate::replicas::leader::drain::Drain;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
-/// The interval at which a waiting statement checks whether it may proceed.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The interval at which lock waits are collected while the gate is closed.
 const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(3);
 /// The longest that a global snapshot waits for a handover to finish.
@@ -78,9 +77,9 @@ impl WriteAdmission<'_> {
 
 /// Waits until the gate is open, which takes a limited time, or until `interrupt` is raised.
 pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
-    while instance.borrow().admission().is_draining() && interrupt.reason().is_none() {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    let opened =
+        wait::while_blocked(instance, Mono::NEVER, |state| state.admission().is_draining());
+    wait::unless_interrupted(interrupt, opened).await;
 }
 
 /// Waits while a leadership transfer holds back the transaction `id`, or until `interrupt` is
@@ -90,9 +89,8 @@ pub async fn wait_for_successor(
     id: TransactionId,
     interrupt: &Interrupt,
 ) {
-    while instance.borrow().admission().holds_for_successor(id) && interrupt.reason().is_none() {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    let is_held = move |state: &State| state.admission().holds_for_successor(id);
+    wait::unless_interrupted(interrupt, wait::while_blocked(instance, Mono::NEVER, is_held)).await;
 }
 
 /// Keeps letting those transactions pass the gate that a handover on any replica set waits for,
@@ -130,14 +128,11 @@ pub async fn pin_buckets(
     interrupt: &Interrupt,
 ) -> SqlResult<LogIndex> {
     let deadline = instance.borrow().env.now.mono + PIN_TIMEOUT;
-    let must_wait = |state: &State| {
-        state.env.now.mono < deadline
-            && (state.admission().holds_back_pin(id) || is_handing_over(&state.replicas))
+    let must_wait = move |state: &State| {
+        state.admission().holds_back_pin(id) || is_handing_over(&state.replicas)
     };
-    while must_wait(&instance.borrow()) {
-        interrupt.check()?;
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    wait::unless_interrupted(interrupt, wait::while_blocked(instance, deadline, must_wait)).await;
+    interrupt.check()?;
     let state = &mut *instance.borrow_mut();
     state.transactions.pin_buckets(id, state.env.now.mono);
     Ok(state.replicas.shard.as_ref().map_or(LogIndex(0), |shard| shard.ledger.copied_at()))

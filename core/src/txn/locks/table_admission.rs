@@ -17,10 +17,6 @@ use crate::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
-/// The delay before a waiting statement first checks again. It doubles up to [`POLL_INTERVAL_MAX`].
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(32);
-
 /// A table and the lock mode that a statement's use of it corresponds to.
 pub type TableUse = (TableId, TableLockMode);
 
@@ -107,39 +103,44 @@ pub async fn wait_for_tables(
         (id, state.env.now.mono, state.env.leader_wait_deadline())
     };
     let deadline = waiter.timeout_ms.map_or(Mono::NEVER, |ms| began + Duration::from_millis(ms));
-    let check = |state: &mut State| {
-        let blocked = state.admission().blocked_table(transaction, uses.clone());
-        let Some(((table, mode), blockers)) =
-            blocked.filter(|_| state.replicas.leading_term().is_ok())
-        else {
-            return Ok(true);
-        };
-        interrupt.check()?;
-        if blockers.is_empty() {
-            // The wait for a handover is short, and is not subject to `lock_timeout`.
-            return Ok(false);
-        }
-        if state.env.now.mono >= deadline {
-            return Err(lock_timeout());
-        }
-        if state.env.now.mono >= ring_deadline && state.replicas.leader_of(GroupId::RING).is_none()
-        {
-            return Err(no_leader(GroupId::RING));
-        }
-        let request = TableRequest { transaction: id, pid: waiter.pid, table, mode };
-        state.transactions.table_locks.wait(request, blockers, state.env.now).map(|()| false)
+    let obstacle = move |state: &State, uses: &mut dyn Iterator<Item = TableUse>| {
+        let blocked = state.admission().blocked_table(transaction, uses);
+        blocked.filter(|_| state.replicas.leading_term().is_ok())
     };
-    let mut pause = POLL_INTERVAL_MIN;
     let waited = loop {
-        let checked = check(&mut instance.borrow_mut());
-        match checked {
-            Ok(false) if instance.borrow().admission().is_draining() => {
-                wait::pause_for(instance, POLL_INTERVAL_MIN).await;
+        let Some((used, blockers)) = obstacle(&instance.borrow(), &mut uses.clone()) else {
+            break Ok(());
+        };
+        let (table, mode) = used;
+        let request = TableRequest { transaction: id, pid: waiter.pid, table, mode };
+        let register = |state: &mut State| {
+            interrupt.check()?;
+            let now = state.env.now;
+            if blockers.is_empty() {
+                // The wait for a handover is short, and is not subject to `lock_timeout`.
+                Ok(Mono::NEVER)
+            } else if now.mono >= deadline {
+                Err(lock_timeout())
+            } else if now.mono >= ring_deadline && state.replicas.leader_of(GroupId::RING).is_none()
+            {
+                Err(no_leader(GroupId::RING))
+            } else {
+                state
+                    .transactions
+                    .table_locks
+                    .wait(request, blockers.clone(), now)
+                    .map(|()| deadline)
             }
-            Ok(false) => wait::pause_for(instance, pause).await,
-            ended => break ended.map(drop),
-        }
-        pause = POLL_INTERVAL_MAX.min(pause * 2);
+        };
+        let until = match register(&mut instance.borrow_mut()) {
+            Ok(until) => until,
+            Err(error) => break Err(error),
+        };
+        // Any change of the blockers ends the wait, because the deadlock detector must learn of it.
+        let is_unchanged = move |state: &State| {
+            obstacle(state, &mut std::iter::once(used)).is_some_and(|(_, now)| now == blockers)
+        };
+        wait::unless_interrupted(interrupt, wait::for_release(instance, until, is_unchanged)).await;
     };
     let state = &mut *instance.borrow_mut();
     state.transactions.table_locks.stop_waiting(id);

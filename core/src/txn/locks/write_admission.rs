@@ -21,8 +21,8 @@ use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
-/// The interval at which a delayed writer checks whether it may proceed.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The resolution of the pauses with which a migration or a cold table paces its writers.
+const PACING_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -243,28 +243,55 @@ fn is_resolving(replicas: &Replicas, id: TransactionId) -> bool {
     replicas.current_leader_state().is_some_and(|leader| leader.two_phase.resolving.contains(&id))
 }
 
-/// Sleeps briefly before a delayed writer checks again. The sleep ends with a freeze, and is
-/// shorter while writers are throttled.
-pub async fn pause(instance: &InstanceHandle) {
-    let is_frozen = {
+/// Makes a writer [wait](wait::for_release) while `is_delayed`, which must be true, or until this
+/// instance gains or loses the leadership.
+pub async fn wait_while(instance: &InstanceHandle, is_delayed: impl Fn(&State) -> bool + 'static) {
+    let (was_leader, deadline) = {
         let state = &mut *instance.borrow_mut();
-        note_delayed_writer(&state.env, &mut state.replicas)
+        note_delayed_writer(&mut state.replicas);
+        // Only time ends the pause of a paced writer, and time alone starts no turn.
+        let is_paced = state.admission().is_throttled() || state.cold.is_delaying_writes();
+        let deadline = if is_paced { state.env.now.mono + PACING_INTERVAL } else { Mono::NEVER };
+        (state.is_shard_leader(), deadline)
     };
-    if is_frozen {
-        super::freeze::wait_for_thaw(instance).await;
-    } else if instance.borrow().admission().is_throttled()
-        || instance.borrow().cold.is_delaying_writes()
-    {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    } else {
-        wait::pause(instance).await;
+    let is_blocked =
+        move |state: &State| state.is_shard_leader() == was_leader && is_delayed(state);
+    wait::for_release(instance, deadline, is_blocked).await;
+}
+
+/// Like [`wait_while`], for the reason that now delays writes to `tables`. There must be one.
+pub async fn wait_for_writes_to(instance: &InstanceHandle, tables: Vec<TableId>) {
+    let delay = move |state: &State| state.admission().write_delay_for_tables(&tables);
+    let reason = delay(&instance.borrow()).expect("the writes are delayed");
+    wait_while(instance, move |state| delay(state) == Some(reason)).await;
+}
+
+/// Like [`wait_while`], for a statement that has a [delay](WriteAdmission::write_delay).
+pub async fn wait_for_statement(
+    instance: &InstanceHandle,
+    access: &TableAccess,
+    reached: &ReachedTables,
+) {
+    let is_locked = |table: &TableId| instance.borrow().replicas.is_table_locked(*table);
+    match reached.all_reads(access).filter(|_| access.locks_any_rows()).find(is_locked) {
+        Some(table) => {
+            wait_while(instance, move |state| state.replicas.is_table_locked(table)).await
+        }
+        None => wait_for_writes_to(instance, reached.all_writes(access).collect()).await,
     }
+}
+
+/// Like [`wait_while`], for a transaction `id` whose [commit is
+/// delayed](WriteAdmission::is_commit_delayed).
+pub async fn wait_for_commit_of(instance: &InstanceHandle, id: TransactionId) {
+    wait_while(instance, move |state| state.admission().is_commit_delayed(id)).await;
 }
 
 /// Waits until no freeze is active, so that this replica set may prepare as a primary participant.
 pub async fn wait_until_thawed(instance: &InstanceHandle) {
-    while instance.borrow().admission().has_freeze() {
-        pause(instance).await;
+    let is_frozen = |state: &State| state.admission().has_freeze();
+    while is_frozen(&instance.borrow()) {
+        wait_while(instance, is_frozen).await;
     }
 }
 

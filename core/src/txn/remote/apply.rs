@@ -377,7 +377,7 @@ impl State {
         let tables: Vec<TableId> = tables.iter().copied().collect();
         let delay = self.admission().write_delay_for_tables(&tables);
         if delay == Some(WriteDelay::GlobalSnapshot) {
-            note_delayed_writer(&self.env, &mut self.replicas);
+            note_delayed_writer(&mut self.replicas);
         }
         // A transaction that holds row locks bypasses exclusive statements, because they may be
         // waiting for it.
@@ -385,6 +385,6 @@ impl State {
             progress.has_other_participants || self.transactions.locks.held_by(progress.id) > 0;
         let delay =
             delay.filter(|reason| *reason != WriteDelay::ExclusiveStatement || !holds_locks);
-        Ok(delay.map(|_| LockConflict::Table))
+        Ok(delay.map(|_| LockConflict::Table(tables)))
     }
 }

@@ -399,13 +399,10 @@ async fn wait_for_schema_changes(instance: &InstanceHandle) {
     let is_waiting = |state: &State| {
         let Some(shard) = state.replicas.shard.as_ref() else { return false };
         // A change such as `CREATE TYPE` fences no table, but also prevents pinning once prepared.
-        state.env.now.mono < deadline
-            && (shard.drafts().values().any(|draft| !draft.fenced.is_empty())
-                || shard.ledger.prepared().any(|(_, prepared)| prepared.primary == GroupId::RING))
+        shard.drafts().values().any(|draft| !draft.fenced.is_empty())
+            || shard.ledger.prepared().any(|(_, prepared)| prepared.primary == GroupId::RING)
     };
-    while is_waiting(&instance.borrow()) {
-        wait::pause(instance).await;
-    }
+    wait::while_blocked(instance, deadline, is_waiting).await;
 }
 
 /// The transactions that are prepared on a replica set and may belong to a snapshot.
