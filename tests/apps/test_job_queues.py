@@ -14,7 +14,6 @@ def test_procrastinate(database, tmp_path):
 
 
 @pytest.mark.optional
-@pytest.mark.read_committed
 def test_procrastinate_workers(database, tmp_path):
     run_python("procrastinate", "procrastinate_workers", database, tmp_path)
     statuses = "SELECT status::text, attempts, count(*) FROM procrastinate_jobs GROUP BY 1, 2"
