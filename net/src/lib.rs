@@ -26,6 +26,7 @@
 //! plaintext. The instances of a process use [`shared_links`] to reach other processes.
 
 mod affinity;
+mod certificate;
 mod client_watchdog;
 pub mod clients;
 pub mod disk;

@@ -1,6 +1,5 @@
 //! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
-pub(crate) mod certificate;
 mod dial;
 pub mod ldap;
 mod postgres_client;

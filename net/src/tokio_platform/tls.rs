@@ -32,7 +32,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::{certificate, tcp_info};
+use super::tcp_info;
+use crate::certificate;
 use crate::platform::{Silence, TlsNegotiation, TlsRequired};
 use crate::tls_client::{self, Verification};
 
