@@ -15,7 +15,6 @@
 //! ```
 
 use basalt_ast::{LockClause, LockStrength, LockWait};
-use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::relation_kind_name;
 use basalt_expr::Expr;
@@ -129,11 +128,8 @@ impl Binder<'_> {
     pub(super) fn lock_rows(&self, mut plan: Logical) -> SqlResult<Logical> {
         let width = plan.width();
         let mut tables = expose(&mut plan, self.context.catalog)?;
-        // An instance of an earlier release cannot serve such reads.
-        if self.context.catalog.cluster_format() >= FormatVersion(4) {
-            for queue in tables.iter().filter(|locked| locked.skips_rows()) {
-                exempt_existence_tests(&mut plan, queue.table.id, false);
-            }
+        for queue in tables.iter().filter(|locked| locked.skips_rows()) {
+            exempt_existence_tests(&mut plan, queue.table.id, false);
         }
         if !tables.is_empty() {
             let follows_changes = self.subqueries.iter().any(|subquery| {
