@@ -216,6 +216,7 @@ def unpack_cluster(version, files):
 
 
 def wait_for_rebuilt_indexes(node):
+    """Waits for the rebuilds, with which the transaction of `answers` could conflict."""
     peer = ["--peer", node.peer, "--cluster-secret-file", node.secret]
     wait_for(lambda: "indexes of an earlier release" not in basalt("status", *peer))
 
@@ -296,6 +297,7 @@ def test_incremental_backup_is_restored(version, tmp_path):
     with empty_cluster() as target:
         expected = prepare_history(version, tmp_path, target)
         basalt("restore", "--from", tmp_path / "history", *sockets(target))
+        wait_for_rebuilt_indexes(target.live())
         assert history_answers(target.live()) == expected
 
 
@@ -315,6 +317,7 @@ def test_databases_of_an_incremental_backup_are_restored_one_by_one(version, tmp
             paused = "SELECT relname FROM pg_class WHERE 'expiry_paused=true' = ANY (reloptions)"
             assert db.execute(paused).fetchall() == ([("sample",)] if int(version) >= 4 else [])
             db.execute("ALTER TABLE IF EXISTS lab.sample RESET (expiry_paused)")
+        wait_for_rebuilt_indexes(target.live())
         found = history_answers(target.live())
     # Roles and plugins belong to the cluster.
     shared = [query for query in expected if "pg_authid" in query or "_pico_" in query]

@@ -7,11 +7,10 @@
 //! planner ignores it until the table has been rebuilt.
 
 use basalt_base::format::FormatVersion;
-use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::{Datum, SqlType};
 
 use crate::function::Body;
-use crate::operator::OperatorAction;
 use crate::tree::Expr;
 
 /// The first format in which tables record the format of their values.
@@ -42,19 +41,12 @@ fn is_changed_in_format_4(node: &Expr) -> bool {
     }
 }
 
-/// The case of the letters whose full mapping has several characters, such as `İ`, and `right` with
-/// the smallest integer.
+/// `right` with the smallest integer as its length.
 fn is_changed_in_format_5(node: &Expr) -> bool {
-    match node {
-        Expr::Call { function, .. } => {
-            ["lower", "upper", "initcap", "right"].contains(&&*function.name)
-        }
-        Expr::Like { case_insensitive, .. }
-        | Expr::AnyArray { op: OperatorAction::Like { case_insensitive, .. }, .. } => {
-            *case_insensitive
-        }
-        _ => false,
-    }
+    let Expr::Call { function, args } = node else { return false };
+    // A constant length shows whether the index is affected. It is usually a positive literal.
+    let is_other_length = |length: &Expr| matches!(length, Expr::Constant { value: Datum::Int4(n), .. } if *n != i32::MIN);
+    function.name == "right" && !args.last().is_some_and(is_other_length)
 }
 
 /// Returns the [`TableDef::expression_format`] of values that a cluster in `format` computes.
