@@ -646,7 +646,8 @@ fn sizes_of_statements_and_results_are_estimated_without_encoding() {
     let user_code =
         Some(Box::new(UserCode { arguments: vec![0; 100].into(), ..Default::default() }));
     let routine = Execution { user_code, ..execution.clone() };
-    let requests = [(1, vec![execution.clone()]), (1, vec![routine]), (5, vec![execution; 20])];
+    let batch = (0..20).map(|position| Execution { position, ..execution.clone() }).collect();
+    let requests = [(1, vec![execution]), (1, vec![routine]), (5, batch)];
     let requests = requests.map(|(statements, executions)| {
         let kind = RequestKind::Execute(std::sync::Arc::new(Execute {
             statements: vec![statement.clone(); statements].into(),
