@@ -75,7 +75,8 @@ fn deferred_power_failure_fires_once_with_unsynced_changes() {
 fn deferred_power_failure_times_out_and_lasts_as_planned() {
     let mut plan = single_fault_plan(FaultKind::DiskLoseUnsynced, Some(700), 1);
     plan.clients.clear();
-    plan.chaos_ms = 10_000;
+    // The instance has no unsynced change only after it has saved its last files of the setup.
+    (plan.chaos_ms, plan.faults[0].at_ms) = (21_000, 12_000);
     let verdict = run(&plan);
     assert_eq!((&verdict.failure, verdict.coverage.count(FaultKind::DiskLoseUnsynced)), (&None, 0));
     let at_s = |subject: &str| -> f64 {
