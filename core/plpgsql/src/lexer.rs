@@ -74,7 +74,7 @@ pub fn position(text: &str, offset: usize) -> u32 {
 fn next_token(text: &str) -> Result<(Option<TokenKind>, usize), &'static str> {
     let (kind, length) = match text.as_bytes() {
         [first, ..] if first.is_ascii_whitespace() => return Ok((None, 1)),
-        [b'-', b'-', ..] => return Ok((None, text.find('\n').unwrap_or(text.len()))),
+        [b'-', b'-', ..] => return Ok((None, text.find(['\n', '\r']).unwrap_or(text.len()))),
         [b'/', b'*', ..] => return Ok((None, comment_length(text).ok_or("/* comment")?)),
         [b'\'', ..] => (TokenKind::String, quoted_length(text, false).ok_or("quoted string")?),
         [b'e' | b'E', b'\'', ..] => {
