@@ -75,7 +75,8 @@ impl<'p> FilterExec<'p> {
             condition,
             pending: Vec::new().into_iter(),
             deferred_error: DeferredError::default(),
-            row_at_a_time: is_limited && condition.is_volatile(),
+            // A consumer such as `UNION` or `DISTINCT` can stop early without announcing it.
+            row_at_a_time: is_limited && condition.is_volatile() || condition.has_side_effects(),
             stop_condition,
             has_stopped: false,
         }

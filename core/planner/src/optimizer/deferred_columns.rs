@@ -19,7 +19,7 @@ use super::decorrelate::can_fail;
 use super::inlines_within_limits;
 use super::predicate_pushdown::substitute;
 
-/// Moves the projections that [may fail](is_deferred) above joins, and into conditional
+/// Moves the projections that [may fail](converts_or_divides) above joins, and into conditional
 /// expressions.
 pub fn defer_failing_columns(plan: &mut Logical) {
     plan.inputs_mut().into_iter().for_each(defer_failing_columns);
@@ -39,7 +39,7 @@ pub fn defer_failing_columns(plan: &mut Logical) {
 }
 
 /// Returns whether `expr` has a division or a cast that can fail for some rows.
-fn is_deferred(expr: &Expr) -> bool {
+pub(super) fn converts_or_divides(expr: &Expr) -> bool {
     let mut is_found = false;
     expr.walk(&mut |part| {
         is_found |= match part {
@@ -58,7 +58,7 @@ fn is_deferred(expr: &Expr) -> bool {
 fn deferred_projection(plan: &Logical) -> Option<&[Expr]> {
     let Logical::Project { input, exprs } = plan else { return None };
     let is_movable = |expr: &Expr| !expr.is_volatile() && !expr.calls_user_code();
-    (!input.is_one_row() && exprs.iter().any(is_deferred) && exprs.iter().all(is_movable))
+    (!input.is_one_row() && exprs.iter().any(converts_or_divides) && exprs.iter().all(is_movable))
         .then_some(exprs)
 }
 
@@ -110,17 +110,48 @@ fn lift_above_test(plan: &mut Logical) {
         Logical::Project { input: Box::new(std::mem::replace(plan, Logical::one_row())), exprs };
 }
 
+/// Returns whether `expr` is NULL in a row whose columns are all NULL.
+fn is_strict(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column { .. } => true,
+        Expr::Call { function, args } => function.strict && args.iter().any(is_strict),
+        Expr::Cast { .. } | Expr::Collate { .. } | Expr::Compare { .. } | Expr::Not(_) => {
+            expr.children().into_iter().any(is_strict)
+        }
+        _ => false,
+    }
+}
+
+/// Splits the deferred projection `plan` in two, of which the upper one computes only [strict
+/// expressions](is_strict), and so can move above an outer join.
+fn separate_strict_columns(plan: &mut Logical) {
+    if deferred_projection(plan).is_none_or(|exprs| exprs.iter().all(is_strict)) {
+        return;
+    }
+    let Logical::Project { input, exprs } = plan else { return };
+    let columns = (0..).zip(input.types()).map(|(at, ty)| Expr::column(at, ty));
+    let mut below = Vec::from_iter(columns);
+    for expr in exprs.iter_mut().filter(|expr| !is_strict(expr)) {
+        let column = Expr::Column { index: below.len(), ty: expr.ty(), typmod: expr.typmod() };
+        below.push(std::mem::replace(expr, column));
+    }
+    let rows = Box::new(std::mem::replace(&mut **input, Logical::one_row()));
+    **input = Logical::Project { input: rows, exprs: below };
+}
+
 /// Moves the deferred projections of the inputs of the join `plan` above it, unless the join
-/// computes them anyway or extends them with NULLs.
+/// computes them anyway. On a side that it extends with NULLs, only strict expressions move.
 fn lift_above_join(plan: &mut Logical, kind: JoinKind) {
-    let may_lift = match kind {
-        JoinKind::Inner => [true, true],
-        JoinKind::Left | JoinKind::Semi | JoinKind::Anti => [true, false],
-        JoinKind::Full => return,
-    };
+    let may_lift = [true, !kind.is_left_only()];
     let Logical::Join(join) = plan else { return };
     if deferred_projection(&join.left).or(deferred_projection(&join.right)).is_none() {
         return;
+    }
+    if kind == JoinKind::Full {
+        separate_strict_columns(&mut join.left);
+    }
+    if matches!(kind, JoinKind::Left | JoinKind::Full) {
+        separate_strict_columns(&mut join.right);
     }
     let (mut outputs, mut width, mut is_lifted) = (Vec::new(), 0, false);
     for (side, may_lift) in [&mut join.left, &mut join.right].into_iter().zip(may_lift) {

@@ -1,8 +1,6 @@
 //! Constant folding: evaluates `1 + 1` to 2, drops `WHERE true`, and replaces `WHERE false` with an
 //! empty relation.
 
-use std::collections::BTreeSet;
-
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
 use basalt_plan::normalize::normalize;
@@ -10,7 +8,6 @@ use basalt_plan::spans::is_key_compatible;
 use basalt_types::Datum;
 
 use super::cardinality::Estimator;
-use super::decorrelate::can_fail;
 use super::or_factoring::factor_or;
 use super::parameter_classes::specialize;
 
@@ -35,7 +32,7 @@ fn simplify(mut plan: Logical) -> Logical {
     match plan {
         Logical::Filter { input, conditions } => filter(*input, conditions),
         Logical::Join(mut join) => {
-            join.on = guards_first(normal_conjuncts(join.on));
+            join.on = normal_conjuncts(join.on);
             Logical::Join(join)
         }
         other => other,
@@ -56,29 +53,7 @@ fn filter(input: Logical, conditions: Vec<Expr>) -> Logical {
     if retained.is_empty() {
         return input;
     }
-    Logical::Filter { input: Box::new(input), conditions: guards_first(retained) }
-}
-
-/// Moves each of `conditions` that cannot fail before the first one that can fail on one of its
-/// columns. PostgreSQL evaluates the cheaper condition first, so `a / b > 1 AND b <> 0` works
-/// there.
-fn guards_first(mut conditions: Vec<Expr>) -> Vec<Expr> {
-    if conditions.len() > COMPARED_CONDITIONS_MAX {
-        return conditions;
-    }
-    for at in 1..conditions.len() {
-        let guard = &conditions[at];
-        if can_fail(guard) || guard.is_volatile() {
-            continue;
-        }
-        let columns: BTreeSet<usize> = guard.columns().collect();
-        let is_guarded =
-            |other: &Expr| other.columns().any(|at| columns.contains(&at)) && can_fail(other);
-        if let Some(first) = conditions[..at].iter().position(is_guarded) {
-            conditions[first..=at].rotate_right(1);
-        }
-    }
-    conditions
+    Logical::Filter { input: Box::new(input), conditions: retained }
 }
 
 fn normal_conjuncts(conditions: Vec<Expr>) -> Vec<Expr> {

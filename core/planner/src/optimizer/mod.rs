@@ -7,7 +7,8 @@
 //! 3. Decorrelation, which converts other subqueries to joins.
 //! 4. Outer join simplification, predicate pushdown, constant propagation, and the removal of
 //!    scans whose conditions contradict each other.
-//! 5. The deferral of expressions that must not be computed for rows that the query discards.
+//! 5. The ordering of conditions, and the deferral of expressions that must not be computed for
+//!    rows that the query discards.
 //! 6. Column pruning.
 //!
 //! A [search](search) by cost then chooses access paths, join orders and join methods, and expands
@@ -16,6 +17,7 @@
 mod alternatives;
 mod cardinality;
 mod column_pruning;
+mod condition_order;
 mod constant_propagation;
 mod contradictions;
 mod decorrelate;
@@ -63,7 +65,8 @@ pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -
         contradictions::remove_empty_scans(&mut plan);
     }
     deferred_columns::defer_failing_columns(&mut plan);
-    deferred_conditions::defer_side_effects(&mut plan);
+    condition_order::order_conditions(&mut plan);
+    deferred_conditions::defer_side_effects(&mut plan, estimator.catalog);
     let mut plan = column_pruning::prune(plan);
     search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");

@@ -263,7 +263,7 @@ impl Search<'_> {
         let (below, per_row) = match plan {
             Logical::Filter { input, conditions }
                 if !conditions.iter().any(Expr::is_volatile)
-                    || goal.order.is_empty() && matches!(**input, Logical::Sort { .. }) =>
+                    || goal.order.is_empty() && streams_from_sort(input) =>
             {
                 (self.filter_goal(input, conditions, goal), cost::ROW)
             }
@@ -662,6 +662,11 @@ impl Search<'_> {
             Estimate::new(1.0, goal.cost(planned.estimate, true), 0.0),
         ))
     }
+}
+
+/// Returns whether `plan` is a sort, possibly below streaming operators.
+fn streams_from_sort(plan: &Logical) -> bool {
+    matches!(plan, Logical::Sort { .. }) || plan.streamed_input().is_some_and(streams_from_sort)
 }
 
 /// Returns whether `expr` is a constant, or a column that has equal values in all rows of `plan`.
