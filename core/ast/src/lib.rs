@@ -36,6 +36,7 @@
 //!
 //! This crate must not know about the parser or the catalog.
 
+mod balanced;
 mod json;
 mod name;
 mod print;
@@ -44,6 +45,7 @@ mod tree;
 mod walk;
 mod writer;
 
+pub use balanced::balanced;
 pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Referent, Span};
 pub use stored::{Definition, NodeMut, Visit};
 pub use tree::*;

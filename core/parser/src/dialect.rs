@@ -248,6 +248,11 @@ impl Dialect for BasaltDialect {
             }
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            // sqlparser would take these reserved words for names, but the bound on the depth of
+            // the tree relies on their ending an expression.
+            Token::Word(word) if matches!(word.keyword, Keyword::WHEN | Keyword::END) => {
+                return Some(parser.expected_ref("an expression", parser.peek_token_ref()));
+            }
             // sqlparser would parse `NOT EXISTS (…)` as a single operand, ignoring the precedence
             // of `NOT`.
             Token::Word(word) if is_word(word, "NOT") && next_is_exists(parser) => {
@@ -268,7 +273,7 @@ impl Dialect for BasaltDialect {
         &self,
         parser: &mut Parser,
         left: &Expr,
-        _precedence: u8,
+        precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
         // sqlparser handles `COLLATE` only after a simple operand, and not after a cast.
         if parser.parse_keyword(Keyword::COLLATE) {
@@ -284,7 +289,10 @@ impl Dialect for BasaltDialect {
             (0..tokens).for_each(|_| parser.advance_token());
             return Some(quantified.parse_right(parser, left));
         }
-        level.and_then(|_| parse_between_symmetry(parser, left))
+        match level {
+            Some(_) => parse_between_symmetry(parser, left),
+            None => crate::flat_lists::parse_rest(parser, left, precedence),
+        }
     }
 
     /// Rejects the column options of other dialects that sqlparser would consume and discard.

@@ -42,6 +42,15 @@ pub fn offset_position(mut error: SqlError, characters: u32) -> SqlError {
     error
 }
 
+/// Returns the `54001` error for a list with more than [`LIST_ITEMS_MAX`](crate::LIST_ITEMS_MAX)
+/// items.
+pub fn list_too_long() -> SqlError {
+    let limit = crate::LIST_ITEMS_MAX;
+    let message = format!("a CASE or a chain of operators can have at most {limit} items");
+    SqlError::new(SqlState::StatementTooComplex, message)
+        .with_hint("Split the statement, or join a VALUES list or an array instead.")
+}
+
 /// Returns the `54001` error for a statement that is too long or too deeply nested, with `hint` as
 /// the advice shown to the user.
 pub fn too_complex(hint: &str) -> SqlError {

@@ -22,6 +22,7 @@
 //! | [`split`], `lexer`, [`span`] | statement splitting, tokenization and source positions |
 //! | `grammar`, `token_cursor` | Basalt's own grammar and its token cursor |
 //! | `dialect`, `error` | the sqlparser dialect, and conversion of its errors |
+//! | `depth`, `flat_lists` | the bound on a tree's depth, and long chains that stay within it |
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
 //! | `picodata` | the syntax of Picodata that PostgreSQL rejects |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
@@ -51,9 +52,11 @@ mod cache;
 mod conflict_target;
 mod database_ast;
 mod ddl_options;
+mod depth;
 mod dialect;
 mod error;
 mod event_trigger_ast;
+mod flat_lists;
 mod grammar;
 pub mod identifiers;
 mod insert_overriding;
@@ -109,6 +112,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use depth::check_depth;
 use dialect::BasaltDialect;
 use lower::{InsertClauses, Lowering};
 use token_cursor::Cursor;
@@ -118,6 +122,9 @@ pub const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of operators on one path through an expression, which bounds the depth of the
 /// left-deep AST.
 pub const OPERATORS_MAX: usize = 2_000;
+/// The maximum number of arms of a `CASE`, of operands in a chain of `AND`, `OR`, `||` or `+`, and
+/// of operands of all set operations in a statement.
+pub const LIST_ITEMS_MAX: usize = 250_000;
 /// sqlparser's recursion limit for statements, expressions and queries. sqlparser grows its stack
 /// for expressions and queries, but not for `EXPLAIN EXPLAIN …`, which uses 17 KiB per level of a
 /// thread's 2 MiB stack.
@@ -252,7 +259,7 @@ fn parse_tokens(
 /// Rewrites the clauses of a statement or expression that sqlparser lacks.
 fn encode_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let tokens = recursion_clauses::encode(sql_json::encode(tokens));
-    token_rewrite::rewrite_tokens(sentinels::encode(tokens))
+    flat_lists::group_unions(token_rewrite::rewrite_tokens(sentinels::encode(tokens)))
 }
 
 /// Returns `tokens` without the partitioning clauses of a `CREATE TABLE`, and those clauses.
@@ -376,141 +383,6 @@ fn parse_one(cursor: &mut Cursor<'_>, inserts: InsertClauses) -> SqlResult<Stmt>
     let mut ddl = ddl_options::parse(cursor, lowered.map_err(|error| precise(error, cursor))?)?;
     ddl.options.is_concurrent |= is_concurrent;
     Ok(Stmt::Ddl(Box::new(ddl)))
-}
-
-/// Rejects input (`54001`) whose AST would be too deep for recursive code to traverse.
-///
-/// sqlparser parses `1 + 1 + 1 …` in a loop, so its recursion limit does not bound the depth of the
-/// resulting left-deep tree. This function computes an upper bound from the tokens. Within one pair
-/// of parentheses, each operator may add one level on top of the deepest nested group. A comma
-/// resets the count, except for set operations, whose operands contain commas:
-///
-/// ```text
-/// f((a + b + c) + d, x)                 2 + 1 operators are on one path: a, b, c, d
-/// SELECT a, b UNION SELECT c, d + e     1 + 1
-/// ```
-fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
-    let mut levels = vec![NestingLevel::default()];
-    let mut pending = 0;
-    for token in tokens.iter().charging(TOKEN_STEPS) {
-        let nested = levels.len() > 1;
-        let level = levels.last_mut().expect("one level is always open");
-        match &token.token {
-            Token::LParen | Token::LBracket => {
-                // Chained subscripts such as `a[1][1] …` also deepen the tree.
-                let operators = usize::from(token.token == Token::LBracket);
-                level.operators += operators;
-                pending += operators;
-                levels.push(NestingLevel::default());
-            }
-            Token::RParen | Token::RBracket if nested => {
-                let has_semicolon = levels.pop().expect("more than one is open");
-                pending -= has_semicolon.pending();
-                let outer = levels.last_mut().expect("one level is always open");
-                outer.deepest = outer.deepest.max(has_semicolon.depth() + 1);
-            }
-            Token::Comma | Token::SemiColon => {
-                pending -= level.operators;
-                *level = level.after_comma();
-            }
-            other if is_set_operation(other) => {
-                level.set_operations += 1;
-                pending += 1;
-            }
-            other if is_operator(other) => {
-                level.operators += 1;
-                pending += 1;
-            }
-            _ => {}
-        }
-        if levels.len() > NESTING_MAX {
-            return Err(error::too_complex("The text is nested too deeply."));
-        }
-        let level = levels.last().expect("one level is always open");
-        if pending - level.pending() + level.depth() > OPERATORS_MAX {
-            return Err(error::too_complex("An expression has too many operators."));
-        }
-    }
-    Ok(())
-}
-
-/// The depth counters for one level of parentheses in [`check_depth`].
-#[derive(Default)]
-struct NestingLevel {
-    set_operations: usize,
-    /// The number of operators since the last comma, excluding set operations.
-    operators: usize,
-    /// The depth of the deepest parenthesized group since the last comma.
-    deepest: usize,
-    /// The greatest expression depth among the completed items of the current comma-separated list.
-    /// Set operations are counted separately.
-    previous_depth: usize,
-}
-
-impl NestingLevel {
-    fn depth(&self) -> usize {
-        self.set_operations + self.depth_of_operand()
-    }
-
-    fn pending(&self) -> usize {
-        self.set_operations + self.operators
-    }
-
-    /// Returns the depth of the deepest operand below this level's set operations.
-    fn depth_of_operand(&self) -> usize {
-        self.previous_depth.max(self.operators + self.deepest)
-    }
-
-    fn after_comma(&self) -> NestingLevel {
-        let (set_operations, previous_depth) = (self.set_operations, self.depth_of_operand());
-        NestingLevel { set_operations, previous_depth, ..NestingLevel::default() }
-    }
-}
-
-/// Returns whether `token` is a set operator. This includes `MINUS`, which sqlparser accepts as a
-/// synonym for `EXCEPT`.
-fn is_set_operation(token: &Token) -> bool {
-    matches!(
-        keyword_of(token),
-        Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT | Keyword::MINUS
-    )
-}
-
-fn is_operator(token: &Token) -> bool {
-    match token {
-        Token::Word(word) => matches!(
-            word.keyword,
-            Keyword::AND
-                | Keyword::OR
-                | Keyword::NOT
-                | Keyword::IS
-                | Keyword::NOTNULL
-                | Keyword::IN
-                | Keyword::LIKE
-                | Keyword::ILIKE
-                | Keyword::SIMILAR
-                | Keyword::BETWEEN
-                | Keyword::COLLATE
-                | Keyword::AT
-                | Keyword::OPERATOR
-                | Keyword::OVERLAPS
-                | Keyword::JOIN
-                | Keyword::PIVOT
-                | Keyword::UNPIVOT
-        ),
-        Token::EOF | Token::Whitespace(_) | Token::Number(..) | Token::Char(_) => false,
-        Token::SingleQuotedString(_)
-        | Token::DoubleQuotedString(_)
-        | Token::DollarQuotedString(_)
-        | Token::EscapedStringLiteral(_)
-        | Token::UnicodeStringLiteral(_)
-        | Token::NationalStringLiteral(_)
-        | Token::SingleQuotedByteStringLiteral(_)
-        | Token::HexStringLiteral(_)
-        | Token::Placeholder(_)
-        | Token::Period => false,
-        _ => true,
-    }
 }
 
 /// Returns the value of a string literal.

@@ -44,6 +44,8 @@ pub const KEY_LOCK: &str = "$key";
 pub const CURRENT_OF: &str = "$current of";
 /// The function that wraps the row count of `WITH TIES`.
 pub const WITH_TIES: &str = "$with ties";
+/// The limit of a [group](crate::flat_lists::group_unions) of the operands of a long `UNION`.
+pub const UNION_GROUP: &str = "$union group";
 /// The only column that the `DO UPDATE` for `DO REPLACE` assigns.
 pub const REPLACE: &str = "$replace";
 /// The name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.

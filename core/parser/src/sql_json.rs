@@ -109,7 +109,7 @@ fn length_with_clauses(tokens: &[&TokenWithSpan]) -> Option<usize> {
             // A keyword that follows anything but an operand is the name of a column.
             Token::Word(_) if depth == 1 && !has_clause => {
                 let follows_operand =
-                    before.token == Token::RParen || !crate::is_operator(&before.token);
+                    before.token == Token::RParen || !crate::depth::is_operator(&before.token);
                 has_clause = match before.token {
                     Token::Period => false,
                     Token::RBracket => starts_clause(token),

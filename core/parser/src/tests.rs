@@ -168,8 +168,11 @@ fn printed_expressions_round_trip() {
 #[test]
 fn long_chains_are_rejected_before_parsing() {
     let parts = [
-        "+1",
-        " or 1",
+        "-1",
+        "+1-1",
+        "||a->1",
+        " between 1 and 2 is null",
+        "-t.case-t.when-t.end",
         "::int",
         " is null",
         " isnull",
@@ -182,9 +185,9 @@ fn long_chains_are_rejected_before_parsing() {
         " overlaps 1",
         " operator(pg_catalog.+) 1",
         "[1]",
-        " union select 1",
+        " except select 1",
         " minus select 1",
-        ", 2 union select 1",
+        ", 2 except select 1",
     ];
     for part in parts {
         let text = format!("select 1{}", part.repeat(100_000));
@@ -207,6 +210,18 @@ fn long_chains_are_rejected_before_parsing() {
     assert_eq!(parse(&format!("insert into t values {rows}")).unwrap().len(), 1);
     let long = " ".repeat(TEXT_BYTES_MAX + 1);
     assert_eq!(parse(&long).unwrap_err().state, SqlState::StatementTooComplex);
+}
+
+#[test]
+fn flat_lists_are_shallow_and_limited() {
+    for part in ["+a*2", " or a=1 and b", "||a::text", " union all select 1", " union select a"] {
+        round_trip(&format!("select 1{}", part.repeat(3_000))).unwrap();
+    }
+    round_trip(&format!("select case{} end", " when a=1 then -1".repeat(3_000))).unwrap();
+    let error = parse(&format!("select 1{}", "+1".repeat(LIST_ITEMS_MAX))).unwrap_err();
+    assert_eq!(error.message, "a CASE or a chain of operators can have at most 250000 items");
+    let names = format!("select case when a then 1{} end", "-when".repeat(100_000));
+    assert_eq!(parse(&names).unwrap_err().state, SqlState::SyntaxError);
 }
 
 #[test]
@@ -243,13 +258,13 @@ fn print_script() {
 #[test]
 fn deepest_trees_do_not_overflow_the_stack() {
     let links = [
-        "+1",
+        "-1",
         "::int",
         " is null",
         " in (1)",
         " at time zone 'utc'",
         " = any (a)",
-        " union select 1",
+        " except select 1",
     ];
     for link in links {
         let chain = |length| format!("select 1{}", link.repeat(length));

@@ -72,16 +72,17 @@ impl Lowering<'_> {
         })
     }
 
-    /// Returns the operands of a left-deep chain of the operator `wanted`, without recursion.
-    fn chain(&mut self, mut expr: &mut E, wanted: &BinaryOperator) -> SqlResult<Vec<Expr>> {
-        let mut operands: Vec<&mut E> = Vec::new();
-        while matches!(expr, E::BinaryOp { op, .. } if op == wanted) {
-            let E::BinaryOp { left, right, .. } = expr else { unreachable!("it has just matched") };
-            operands.push(right);
-            expr = left;
+    /// Returns the operands of a chain of the operator `wanted`, without recursion.
+    fn chain(&mut self, expr: &mut E, wanted: &BinaryOperator) -> SqlResult<Vec<Expr>> {
+        let (mut operands, mut pending) = (Vec::new(), vec![expr]);
+        while let Some(expr) = pending.pop() {
+            if !matches!(expr, E::BinaryOp { op, .. } if op == wanted) {
+                operands.push(self.expr(expr)?);
+            } else if let E::BinaryOp { left, right, .. } = expr {
+                pending.extend([&mut **right, &mut **left]);
+            }
         }
-        operands.push(expr);
-        operands.into_iter().rev().map(|operand| self.expr(operand)).collect()
+        Ok(operands)
     }
 
     #[inline(never)]

@@ -132,6 +132,13 @@ impl Lowering<'_> {
         use sql::SetExpr as S;
         self.nested(|this| match body {
             S::Select(select) => this.select(select).map(SetExpr::Select),
+            S::Query(group) if is_union_group(group) => {
+                reject(&[(
+                    group.with.is_some() || group.order_by.is_some(),
+                    "this clause of a UNION operand",
+                )])?;
+                this.body(&mut group.body)
+            }
             S::Query(query) => this.query(query).map(SetExpr::Query),
             S::SetOperation { left, op, set_quantifier, right } => {
                 let (op, all) = set_operator(*op, *set_quantifier)?;
@@ -373,8 +380,8 @@ impl Lowering<'_> {
     /// PostgreSQL prints in views.
     ///
     /// The alias depends only on the level of the query and the position within it. It therefore
-    /// hides no alias of an enclosing query, and an expression that `GROUP BY` or `ORDER BY` repeats
-    /// still equals the one in the select list.
+    /// hides no alias of an enclosing query, and an expression that `GROUP BY` or `ORDER BY`
+    /// repeats still equals the one in the select list.
     fn unnamed_subquery(&mut self) -> TableAlias {
         let name = match (self.query_level, self.unnamed_subqueries) {
             (1, 0) => "unnamed_subquery".to_owned(),
@@ -430,6 +437,12 @@ impl Lowering<'_> {
         })?;
         Ok(TableAlias { name, columns })
     }
+}
+
+/// Returns whether `query` is a [group](crate::flat_lists::group_unions) that was not written.
+fn is_union_group(query: &sql::Query) -> bool {
+    matches!(&query.limit_clause, Some(sql::LimitClause::LimitOffset { limit: Some(limit), .. })
+        if is_sentinel(limit, sentinels::UNION_GROUP))
 }
 
 /// Rejects the clauses that sqlparser accepts after the name of any table or function.
