@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use basalt_base::SqlResult;
 use basalt_exec::SqlRunner;
 use basalt_expr::function::UserBody;
-use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef};
+use basalt_types::function_def::{DomainRef, FunctionDef};
 use basalt_types::{Datum, Record, SqlType, stored_name, typmod};
 
 use crate::routine_context::RoutineContext;
@@ -48,9 +48,7 @@ impl RoutineContext<'_> {
         if def.returns.domains.iter().all(Option::is_none) {
             return Ok(());
         }
-        // An SQL function also returns NULL if its query has no row.
-        let checks_null = def.body == FunctionBody::Plpgsql || def.returns.is_set;
-        for value in results.iter_mut().filter(|value| checks_null || !value.is_null()) {
+        for value in results {
             if let Some(domain) = def.returns.value_domain() {
                 self.convert_to_domain(domain, body.row, value)?;
             } else if let Datum::Record(row) = value {

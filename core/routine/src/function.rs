@@ -87,6 +87,7 @@ impl RoutineContext<'_> {
         match self
             .enter(def, frame, |routine_context| program.call_function(routine_context, &call))?
         {
+            Returned::NoRow => Ok(Datum::Null),
             Returned::Value(mut value) => {
                 self.results_in_domains(def, body, std::slice::from_mut(&mut value)).map(|()| value)
             }

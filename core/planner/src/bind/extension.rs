@@ -98,10 +98,10 @@ impl Binder<'_> {
         left: Expr,
         right: Expr,
     ) -> SqlResult<Expr> {
-        match op.built_in_name() {
-            Some(_) => self.visible_binary(name, left, right),
-            None => self.exprs.binary(name, left, right),
-        }
+        self.with_implicit_casts([left, right], |binder, [left, right]| match op.built_in_name() {
+            Some(_) => binder.visible_binary(name, left, right),
+            None => binder.exprs.binary(name, left, right),
+        })
     }
 
     /// Returns a reference to the `citext` function that `call` means, if its name has the

@@ -208,13 +208,13 @@ impl Binder<'_> {
         if from != column.ty && self.has_field_domains(column.ty)? {
             return Err(SqlError::unsupported("generating a row with a field of a domain"));
         }
-        let value = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
+        let value = self.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         let value = value.map_err(|error| match error.state {
             SqlState::CannotCoerce => column_type_mismatch(column, "default expression", from),
             _ => error,
         })?;
         // The cast to the column's type must be immutable too.
-        if is_declared_immutable(&value) {
+        if is_declared_immutable(&value) && !self.calls_mutable_routine(&value) {
             Ok(value)
         } else {
             Err(not_immutable("generation expression is not immutable"))

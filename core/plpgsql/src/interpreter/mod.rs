@@ -47,6 +47,8 @@ pub struct FunctionCall<'a> {
 
 /// The result of a function.
 pub enum Returned {
+    /// The NULL of an SQL function whose query has no row, which no domain applies to.
+    NoRow,
     Value(Datum),
     /// The rows of a set-returning function, and the reservation for them.
     Set(Vec<Datum>, Memory),

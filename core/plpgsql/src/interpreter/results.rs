@@ -25,6 +25,9 @@ impl Interpreter<'_> {
                 Datum::text("")
             }));
         }
+        if self.program.options.is_sql && self.returned.is_none() {
+            return Ok(Returned::NoRow);
+        }
         let activity = "while casting return value to function's return type";
         self.trace.location.set(Location::During(0, activity));
         let value = self.returned.take().unwrap_or_else(|| self.output_parameters());

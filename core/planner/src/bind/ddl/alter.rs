@@ -419,7 +419,7 @@ impl DdlBinder<'_, '_> {
         typmod: i32,
     ) -> SqlResult<StoredTree> {
         let value = self.column_default(old)?;
-        let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
+        let converted = self.coerce(value, ty, typmod, CastContext::Assignment);
         if converted.is_err() {
             let (name, ty) = (&old.name, ty.sql_name());
             let message =

@@ -228,7 +228,7 @@ impl DdlBinder<'_, '_> {
         })?;
         self.subqueries.truncate(subqueries);
         let from = bound.ty();
-        let converted = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
+        let converted = self.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         match converted {
             Ok(value) => return self.stored_default(expr, &value, column.ty),
             Err(error) if error.state != SqlState::CannotCoerce => return Err(error),

@@ -169,7 +169,7 @@ impl DdlBinder<'_, '_> {
             Some(range) => {
                 let mut default = parse_expression(self.source.part(range.clone()).trim())?;
                 let value = self.in_definition(|binder| binder.parameter_default(&default))?;
-                let value = self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+                let value = self.coerce(value, ty, -1, CastContext::Assignment)?;
                 if matches!(default, basalt_ast::Expr::Value(basalt_ast::Value::Null, _)) {
                     let array = domain.as_ref().filter(|domain| domain.type_oid != domain.oid);
                     let base = || stored_name::type_name(ty, -1);

@@ -165,7 +165,7 @@ impl Binder<'_> {
             let one = || Expr::constant(Datum::Int4(1), SqlType::Int4);
             let lower = subscripts.lower.clone().unwrap_or_else(one);
             for (bounds, bound) in [(&mut first, lower), (&mut last, subscripts.upper.clone())] {
-                let bound = self.exprs.coerce(bound, SqlType::Int4, -1, CastContext::Assignment);
+                let bound = self.coerce(bound, SqlType::Int4, -1, CastContext::Assignment);
                 bounds.push(bound.map_err(|error| subscripts.with_position(error))?);
             }
         }

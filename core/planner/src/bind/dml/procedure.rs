@@ -48,7 +48,7 @@ impl Binder<'_> {
         let domain = parameter.domain.as_ref().and_then(|domain| self.domain(domain.type_oid));
         let Some(domain) = &domain else { return Ok(value) };
         let context = basalt_expr::CastContext::Implicit;
-        let value = self.exprs.coerce(value, parameter.ty, domain.typmod, context)?;
+        let value = self.coerce(value, parameter.ty, domain.typmod, context)?;
         self.coerce_to_domain(value, domain)
     }
 

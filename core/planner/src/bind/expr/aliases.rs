@@ -1,13 +1,12 @@
-//! Binding of user-defined operators and casts, each of which becomes a call of its function.
+//! Binding of user-defined operators, each of which becomes a call of its function.
 
 use std::sync::Arc;
 
 use basalt_ast::{self as ast, Arguments, Operator, QualifiedName};
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CastContext, Expr, function, operator};
-use basalt_types::function_def::{AliasKind, FunctionDef};
-use basalt_types::stored_tree::Dependency;
+use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType};
 
 use super::arguments::Notation;
@@ -36,9 +35,7 @@ impl Binder<'_> {
         found
     }
 
-    /// Builds `left op right`, where `written` is the unbound right operand. A user-defined
-    /// operator applies if it has exactly the types of the operands, or if no built-in one accepts
-    /// them.
+    /// Builds `left op right`, where `written` is the unbound right operand.
     pub(super) fn any_binary(
         &mut self,
         op: &Operator,
@@ -46,21 +43,15 @@ impl Binder<'_> {
         written: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let chosen = self.choose_user_operator(op, operands.each_ref());
+        let chosen = self.applicable_operator(op, operands.each_ref());
         let [mut left, mut right] = operands;
-        let Some((def, is_exact)) = chosen else {
+        let Some(def) = chosen else {
             if op.name == "||" {
                 left = self.concatenated(left, right.ty())?;
                 right = self.concatenated(right, left.ty())?;
             }
             return self.binary_in_schema(op, &op.name, left, right);
         };
-        if !is_exact {
-            match self.binary_in_schema(op, &op.name, left.clone(), right.clone()) {
-                Err(error) if error.state == SqlState::UndefinedFunction => {}
-                built_in => return built_in,
-            }
-        }
         self.access.relations.definitions.push(def.version);
         let (name, args) = (self.aliased_function(&def)?, vec![left, right]);
         self.record_operator(written, &name)?;
@@ -73,32 +64,38 @@ impl Binder<'_> {
         }
     }
 
-    /// Fails with `0A000` if PostgreSQL would compare `operands` with a user-defined operator `op`,
-    /// because `construct`, such as `BETWEEN`, can use only a built-in one.
-    pub(super) fn refuse_user_operator(
-        &self,
+    /// Returns the user-defined operator `op` if it has exactly the types of the `operands`, or if
+    /// it accepts them and no built-in one does.
+    pub(super) fn applicable_operator(
+        &mut self,
         op: &Operator,
+        operands: [&Expr; 2],
+    ) -> Option<Arc<FunctionDef>> {
+        let (def, is_exact) = self.choose_user_operator(op, operands)?;
+        let [left, right] = operands;
+        let applies = is_exact
+            || self
+                .binary_in_schema(op, &op.name, left.clone(), right.clone())
+                .is_err_and(|error| error.state == SqlState::UndefinedFunction);
+        applies.then_some(def)
+    }
+
+    /// Fails with `0A000` if PostgreSQL would compare `operands` with a user-defined `=`, because
+    /// `construct`, such as `NULLIF`, can use only a built-in one.
+    pub(super) fn refuse_user_equality(
+        &mut self,
         operands: [&Expr; 2],
         construct: &str,
     ) -> SqlResult<()> {
         // No comparison with NULL depends on the operator.
         let is_null =
             |operand: &&Expr| matches!(operand, Expr::Constant { value: Datum::Null, .. });
-        match self.choose_user_operator(op, operands) {
-            Some((def, true)) if !operands.iter().any(is_null) => {
+        match self.applicable_operator(&Operator::new("="), operands) {
+            Some(def) if !operands.iter().any(is_null) => {
                 Err(SqlError::unsupported(format!("{} in {construct}", def.description())))
             }
             _ => Ok(()),
         }
-    }
-
-    /// Like [`Binder::refuse_user_operator`], for a `construct` that compares with `=`.
-    pub(super) fn refuse_user_equality(
-        &self,
-        operands: [&Expr; 2],
-        construct: &str,
-    ) -> SqlResult<()> {
-        self.refuse_user_operator(&Operator::new("="), operands, construct)
     }
 
     /// Applies the user-defined cast to `text`, if there is one, to a `value` that `||` will
@@ -166,64 +163,12 @@ impl Binder<'_> {
     }
 
     /// Returns the name of the function that the operator or cast `def` calls.
-    fn aliased_function(&self, def: &FunctionDef) -> SqlResult<QualifiedName> {
+    pub(super) fn aliased_function(&self, def: &FunctionDef) -> SqlResult<QualifiedName> {
         let oid = def.alias.and_then(|alias| alias.function).unwrap_or(0);
         if let Some(called) = self.context.catalog.function_by_oid(oid) {
             return Ok(QualifiedName::resolved(oid, &called.name));
         }
         let called = function::by_oid(oid).map(|called| QualifiedName::plain(&called.name));
         called.ok_or_else(|| SqlError::internal(format!("{} has no function", def.description())))
-    }
-
-    /// Returns the user-defined cast between `types`, if there is one that `context` allows.
-    fn user_cast(&self, types: [SqlType; 2], context: CastContext) -> Option<Arc<FunctionDef>> {
-        let applies = |def: &Arc<FunctionDef>| {
-            let needed = match def.alias.map(|alias| alias.kind) {
-                Some(AliasKind::ImplicitCast) => CastContext::Implicit,
-                Some(AliasKind::AssignmentCast) => CastContext::Assignment,
-                Some(AliasKind::ExplicitCast) => CastContext::Explicit,
-                Some(AliasKind::Operator | AliasKind::SearchConfiguration) | None => return false,
-            };
-            needed <= context && def.types() == types && def.domains().next().is_none()
-        };
-        self.context.catalog.aliases().into_iter().find(applies)
-    }
-
-    /// Applies the user-defined cast from the type of `value` to `ty`, if there is one that
-    /// `context` allows. Otherwise returns `value` as it is.
-    pub(super) fn with_user_cast(
-        &mut self,
-        value: Expr,
-        ty: SqlType,
-        context: CastContext,
-    ) -> SqlResult<Expr> {
-        let types = [value.ty().uncollated(), ty.uncollated()];
-        if types[0] == types[1] || types[0] == SqlType::Unknown {
-            return Ok(value);
-        }
-        let Some(def) = self.user_cast(types, context) else {
-            // A built-in conversion of the array would not call the function for its elements.
-            if let [Some(from), Some(to)] = types.map(|ty| ty.element())
-                && let Some(def) = self.user_cast([from, to], context)
-                && def.support_functions().next().is_some()
-            {
-                let feature = format!("applying the {} to an array", def.description());
-                return Err(SqlError::unsupported(feature));
-            }
-            return Ok(value);
-        };
-        self.access.relations.definitions.push(def.version);
-        self.record_dependency(Dependency::Object(TableId(def.oid)));
-        if def.alias.is_some_and(|alias| alias.function.is_none()) {
-            let text = self.exprs.cast_to_output_text(value)?;
-            return self.exprs.coerce(text, ty, -1, CastContext::Explicit);
-        }
-        let name = self.aliased_function(&def)?;
-        let Some(called) = name.oid().and_then(|oid| self.context.catalog.function_by_oid(oid))
-        else {
-            return self.exprs.call(&name.name, vec![value]);
-        };
-        let call = self.sql_call(&name, &[called], vec![value], Notation::default())?;
-        Ok(self.user_call(call, types[1]))
     }
 }

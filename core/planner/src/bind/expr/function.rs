@@ -304,7 +304,11 @@ impl Binder<'_> {
             let oid = Expr::constant(Datum::Oid(domain), SqlType::Oid);
             return self.exprs.object(oid, SqlType::Regtype);
         }
-        let value = self.named_call(&name.name, args)?;
+        if let Some(field) = self.field_by_function_notation(&name.name, &args)? {
+            return Ok(field);
+        }
+        let value =
+            self.with_implicit_casts(args, |binder, args| binder.named_call(&name.name, args))?;
         self.with_transaction_ids(value, at)
     }
 
@@ -408,6 +412,11 @@ impl Binder<'_> {
                 Err(SqlError::unsupported(format_args!(
                     "{name}() in a constraint, an index or a generated column"
                 )))
+            }
+            ("quote_literal" | "quote_nullable", 1) => {
+                let text =
+                    self.with_user_cast(args.remove(0), SqlType::Text, CastContext::Explicit)?;
+                self.exprs.call(name, vec![text])
             }
             ("current_timestamp", 0) => self.exprs.call(name, args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {

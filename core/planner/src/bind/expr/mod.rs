@@ -3,9 +3,11 @@
 mod aliases;
 pub(super) mod arguments;
 pub(super) mod collation;
+mod conversion;
 pub(super) mod function;
 pub(super) mod hypothetical_set;
 pub(super) mod object_literals;
+mod operator_chains;
 pub(super) mod outer_aggregate;
 pub(super) mod polymorphism;
 pub(super) mod result_domain;
@@ -22,6 +24,7 @@ pub(super) mod subquery;
 pub(super) mod system_columns;
 pub(super) mod user_aggregate;
 pub(super) mod user_call;
+mod user_comparison;
 pub(super) mod user_type;
 pub(super) mod variables;
 pub(super) mod window;
@@ -437,27 +440,6 @@ impl Binder<'_> {
         self.exprs.param(number).map_err(|e| self.with_position(e, span))
     }
 
-    /// Binds a left-deep chain of binary operators iteratively, so that a long chain cannot
-    /// overflow the stack.
-    fn binary_chain(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
-        let mut steps = Vec::new();
-        let mut first = expr;
-        while let ast::Expr::BinaryOp { left, op, right } = first {
-            steps.push((left.as_ref(), op, right.as_ref()));
-            first = left;
-        }
-        if steps.len() + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
-            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
-        }
-        let (left, op, right) = steps.pop().expect("a chain has an operator");
-        let mut result = self.first_binary(left, op, right, at)?;
-        while let Some((left, op, right)) = steps.pop() {
-            self.record_type(left, &result, at);
-            result = self.binary(result, left.span(), op, right, at)?;
-        }
-        Ok(result)
-    }
-
     fn first_binary(
         &mut self,
         left: &ast::Expr,
@@ -510,29 +492,28 @@ impl Binder<'_> {
         operands: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let (is_and, mut result) = (keyword == "AND", None::<Expr>);
+        let (is_and, mut bound) = (keyword == "AND", Vec::with_capacity(operands.len()));
+        // A subquery in a conjunct of a condition stays a parameter, which an index can look up.
+        let may_skip = !is_and || at.clause == "SELECT";
         for operand in operands {
             let marks = at.marks.len();
-            let right = self.expr(operand, at)?;
-            let right = self
-                .exprs
-                .condition(keyword, right)
-                .map_err(|error| self.with_position(error, operand.span()))?;
-            let Some(left) = result else {
-                result = Some(right);
-                continue;
-            };
-            // A subquery runs only for the rows that the earlier operands leave undecided.
-            at.guard_marks(marks, || {
-                if is_and { left.clone() } else { Expr::Not(Box::new(left.clone())) }
-            });
-            result = Some(if is_and {
-                self.exprs.and(left, right)?
+            let value = if may_skip && !bound.is_empty() && subquery::locks_rows(operand) {
+                self.branch(operand, at)?
             } else {
-                self.exprs.or(left, right)?
-            });
+                self.expr(operand, at)?
+            };
+            let value = self.exprs.condition(keyword, value);
+            let value = value.map_err(|error| self.with_position(error, operand.span()))?;
+            // A subquery runs only for the rows that the earlier operands leave undecided.
+            if !bound.is_empty() {
+                at.guard_marks(marks, || {
+                    let earlier = bound.iter().cloned();
+                    if is_and { Expr::and(earlier) } else { Expr::Not(Box::new(Expr::or(earlier))) }
+                });
+            }
+            bound.push(value);
         }
-        Ok(result.expect("AND and OR have operands"))
+        Ok(if is_and { Expr::and(bound) } else { Expr::or(bound) })
     }
 
     /// Returns `error` positioned at the operator between the operands whose source spans are
@@ -768,12 +749,8 @@ impl Binder<'_> {
         let input = self.operand(input, at)?;
         let list = list.iter().map(|element| self.operand(element, at));
         let mut list = list.collect::<SqlResult<Vec<Expr>>>()?;
-        // PostgreSQL gives several literals the type of the input, but compares a single one as it
-        // is.
-        let mut literals = list.iter().filter(|element| element.ty() == SqlType::Unknown);
-        if let (Some(literal), None) = (literals.next(), literals.next()) {
-            let op = Operator::new(if negated { "<>" } else { "=" });
-            self.refuse_user_operator(&op, [&input, literal], "IN")?;
+        if let Some(condition) = self.user_in_list(&input, &list, negated)? {
+            return Ok(condition);
         }
         // Several literals take the type of the input, whereas `=` would compare them as OIDs.
         if input.ty().is_oid_alias() && list.len() > 1 {
@@ -787,7 +764,11 @@ impl Binder<'_> {
             value.walk(&mut |part| found |= matches!(part, Expr::Param { .. }));
             found
         });
-        let mut condition = self.exprs.in_list(input, list, negated)?;
+        list.push(input);
+        let mut condition = self.with_implicit_casts(list, |binder, mut list| {
+            let input = list.pop().expect("the input follows the list");
+            binder.exprs.in_list(input, list, negated)
+        })?;
         // Constant folding builds the array of a list without parameters.
         if has_params
             && self.may_evaluate_once(at)
@@ -878,12 +859,10 @@ impl Binder<'_> {
             self.charge_inlined_nodes(nodes)?;
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
-        self.refuse_user_operator(&Operator::new(above), [&input, &low], "BETWEEN")?;
-        let above = self.exprs.binary(above, input.clone(), low)?;
+        let above = self.comparison(&Operator::new(above), [input.clone(), low], "BETWEEN")?;
         // The first comparison may give a parameter the type that the upper bound needs.
         let high = self.operand(high, at)?;
-        self.refuse_user_operator(&Operator::new(below), [&input, &high], "BETWEEN")?;
-        let below = self.exprs.binary(below, input, high)?;
+        let below = self.comparison(&Operator::new(below), [input, high], "BETWEEN")?;
         if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
     }
 
@@ -988,7 +967,7 @@ impl Binder<'_> {
             let mut bound = |bound: Option<&ast::Expr>, unbounded| match bound {
                 Some(bound) => {
                     let bound = self.expr(bound, at)?;
-                    self.exprs.coerce(bound, SqlType::Int4, -1, CastContext::Assignment)
+                    self.coerce(bound, SqlType::Int4, -1, CastContext::Assignment)
                 }
                 None => Ok(open(unbounded)),
             };
@@ -1029,8 +1008,8 @@ impl Binder<'_> {
         } else {
             (self.visible_operand(bound.0)?, self.visible_elements(bound.1)?)
         };
-        if array.ty() == SqlType::Unknown && op.schema.is_none() {
-            self.refuse_user_operator(op, [&value, &array], if all { "ALL" } else { "ANY" })?;
+        if let Some(condition) = self.user_any_array(&value, op, &array, all)? {
+            return Ok(condition);
         }
         // With a schema, this is how `IN` is stored and dumped. It must match the same partial
         // indexes as the list that was written.
@@ -1045,7 +1024,9 @@ impl Binder<'_> {
             {
                 self.exprs.in_list(value, elements, all)
             }
-            array => self.exprs.any_array(value, &op.name, array, all),
+            array => self.with_implicit_casts([value, array], |binder, [value, array]| {
+                binder.exprs.any_array(value, &op.name, array, all)
+            }),
         };
         condition.map_err(|error| match error.state {
             SqlState::UndefinedFunction

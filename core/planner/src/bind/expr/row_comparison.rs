@@ -3,7 +3,8 @@
 
 use basalt_ast::{self as ast, Operator};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::Expr;
+use basalt_expr::{CaseArm, CompareOp, Expr};
+use basalt_types::SqlType;
 
 use crate::bind::{Binder, ExprBinder};
 
@@ -97,10 +98,37 @@ impl Binder<'_> {
         let mut result = self.binary_in_schema(op, &op.name, l, r)?;
         for (l, r) in pairs.rev() {
             let bound = self.binary_in_schema(op, or_equal, l.clone(), r.clone())?;
-            let differs = self.binary_in_schema(op, strict, l, r)?;
-            result = Expr::and([bound, Expr::or([differs, result])]);
+            result = match self.binary_in_schema(op, strict, l, r)? {
+                // A stored expression is printed from this form, and has no side effects.
+                Expr::Compare { op, left, right } if bound.is_volatile() && !self.is_printed => {
+                    self.compare_once([*left, *right], op, result)?
+                }
+                differs => Expr::and([bound, Expr::or([differs, result])]),
+            };
         }
         Ok(result)
+    }
+
+    /// Returns a condition that evaluates `operands` once. It is `if_equal` if they are equal, and
+    /// otherwise their comparison by `op`.
+    fn compare_once(
+        &mut self,
+        operands: [Expr; 2],
+        op: CompareOp,
+        if_equal: Expr,
+    ) -> SqlResult<Expr> {
+        let pair = self.exprs.record(operands.into())?;
+        let fields = self.exprs.fields(&Expr::CaseOperand { ty: pair.ty() })?;
+        let arm = |op, then| {
+            let [left, right] = [0, 1].map(|at| Box::new(fields[at].1.clone()));
+            CaseArm { when: Expr::Compare { op, left, right }, then }
+        };
+        let arms = vec![
+            arm(CompareOp::Eq, if_equal),
+            arm(op, Expr::bool(true)),
+            arm(op.commuted(), Expr::bool(false)),
+        ];
+        Ok(Expr::Case { operand: Some(Box::new(pair)), arms, otherwise: None, ty: SqlType::Bool })
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use basalt_ast::TableAlias;
 use basalt_base::{SqlResult, TableId};
-use basalt_expr::{CaseArm, CastContext, Expr};
+use basalt_expr::{CaseArm, Expr};
 use basalt_types::SqlType;
 use basalt_types::user_type::DomainDef;
 
@@ -91,21 +91,6 @@ impl Binder<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Converts `value` to `ty`, and checks the domains of its fields unless it had that type.
-    pub(in crate::bind) fn coerce_checking_fields(
-        &mut self,
-        value: Expr,
-        ty: SqlType,
-        typmod: i32,
-        context: CastContext,
-    ) -> SqlResult<Expr> {
-        // A parameter of the row type comes straight from a client or from `COPY`.
-        let is_checked = value.ty() == ty && !matches!(value, Expr::Param { .. });
-        let value = self.with_user_cast(value, ty, context)?;
-        let value = self.exprs.coerce(value, ty, typmod, context)?;
-        if is_checked { Ok(value) } else { self.with_field_checks(value) }
     }
 
     /// Returns whether a value of `ty` has, at any depth, a field whose domain has constraints.

@@ -1,9 +1,9 @@
 //! Row values: constructors and whole-row references.
 
 use basalt_ast::{self as ast, QualifiedName, Span, Star};
-use basalt_base::{SqlResult, SqlState};
-use basalt_expr::Expr;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::tree::CaseArm;
+use basalt_expr::{Expr, overload};
 use basalt_fiber::preemption::retain;
 
 use crate::bind::scope::{Scope, ScopeTable};
@@ -112,6 +112,40 @@ impl Binder<'_> {
         match self.function(&ast::Function::new(function, vec![ast::Expr::Star(row)]), at) {
             Err(error) if error.state == SqlState::UndefinedFunction => Ok(None),
             bound => bound.map(Some),
+        }
+    }
+
+    /// Binds the call `name(args)` as `row.name` if its only argument is a row with such a field,
+    /// and no built-in function takes that row. Returns `None` for any other call.
+    ///
+    /// # Errors
+    /// `0A000` in a definition, whose tree would not follow a renamed field, and `42883` if `name`
+    /// is a string type and no field. As in PostgreSQL, that call is not a cast.
+    pub(super) fn field_by_function_notation(
+        &mut self,
+        name: &str,
+        args: &[Expr],
+    ) -> SqlResult<Option<Expr>> {
+        let [row] = args else { return Ok(None) };
+        // A definition of an earlier release can have such a cast.
+        if !row.ty().is_row() || self.has_resolved_names() {
+            return Ok(None);
+        }
+        let is_string_type = matches!(name, "bpchar" | "name" | "text" | "varchar");
+        if !is_string_type && super::function::is_built_in(name) {
+            let call = self.exprs.call(name, args.to_vec());
+            if !call.is_err_and(|error| error.state == SqlState::UndefinedFunction) {
+                return Ok(None);
+            }
+        }
+        match self.exprs.field(row, name) {
+            Ok(_) if self.resolution.is_some() || self.is_printed => {
+                Err(SqlError::unsupported("storing the notation field(row)")
+                    .with_hint("Write row.field instead."))
+            }
+            Ok(field) => Ok(Some(field)),
+            Err(_) if is_string_type => Err(overload::no_function(name, &[row.ty()])),
+            Err(_) => Ok(None),
         }
     }
 

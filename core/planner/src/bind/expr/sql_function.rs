@@ -560,8 +560,9 @@ impl Binder<'_> {
             let value = Expr::Column { index, ty: column.ty, typmod: column.typmod };
             is_same &= column.ty == *ty;
             let actual = column.ty.sql_name();
-            let value = self.exprs.coerce(value, *ty, -1, CastContext::Assignment);
-            exprs.push(value.map_err(|_| match def.returns.ty {
+            let value = self.coerce_checking_fields(value, *ty, -1, CastContext::Assignment);
+            exprs.push(value.map_err(|error| match def.returns.ty {
+                _ if error.state != SqlState::CannotCoerce => error,
                 Some(_) => return_type_mismatch(def, &format!("Actual return type is {actual}.")),
                 None => return_type_mismatch(
                     def,
@@ -572,11 +573,6 @@ impl Binder<'_> {
                     ),
                 ),
             })?);
-            if column.ty != *ty
-                && let Some(value) = exprs.pop()
-            {
-                exprs.push(self.with_field_checks(value)?);
-            }
             name.clone_into(&mut column.name);
             (column.ty, column.typmod, column.origin, column.domain) = (*ty, -1, None, None);
         }

@@ -5,9 +5,9 @@
 //! becomes a [`Mark`](basalt_plan::logical::Mark) node that probes a hash table of its rows.
 //!
 //! If a parameter's subquery fails, the error is deferred until the parameter is read, because
-//! `CASE` may never read it. Side effects cannot be deferred in this way. A volatile subquery in a
-//! branch of `CASE` or `COALESCE` therefore also becomes a `Mark`, evaluated for the first row that
-//! needs it.
+//! `CASE` may never read it. Side effects and row locks cannot be deferred in this way. A subquery
+//! that has them therefore also becomes a `Mark` if its value may not be needed, as in a branch of
+//! `CASE` or `COALESCE`. It is evaluated for the first row that needs it.
 //!
 //! A correlated subquery becomes a `Mark` that is reevaluated for each input row. Its outer
 //! references are parameters (see [`crate::bind::OUTER_PARAM`]) that the node sets. A
@@ -381,7 +381,11 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> Expr {
         let plan = &mut inner.bound.plan;
-        let is_lazy = at.allows_marks && self.in_branch && plan.is_volatile();
+        // A select list is not evaluated if the query has no rows.
+        let may_skip = self.in_branch || at.clause == "SELECT" && !at.scope.columns.is_empty();
+        let is_lazy = at.allows_marks
+            && (self.in_branch && plan.is_volatile()
+                || may_skip && plan.strongest_lock().is_some());
         if !inner.is_correlated && !is_lazy {
             let body = SubqueryBody::Query(inner.bound.plan);
             self.subqueries.push(BoundSubquery { kind, body, is_shared: true });
@@ -413,7 +417,19 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
         condition: impl FnOnce(&mut Self, Vec<Expr>, Vec<Expr>) -> SqlResult<Expr>,
     ) -> SqlResult<Expr> {
-        let SubqueryBinding { bound, mut arguments, .. } = self.bind_subquery(query, at)?;
+        let inner = self.bind_subquery(query, at)?;
+        self.any_bound_row(values, inner, at, condition)
+    }
+
+    /// Like [`Binder::any_row`], for the bound query `inner`.
+    fn any_bound_row(
+        &mut self,
+        values: Vec<Expr>,
+        inner: SubqueryBinding,
+        at: &mut ExprBinder<'_>,
+        condition: impl FnOnce(&mut Self, Vec<Expr>, Vec<Expr>) -> SqlResult<Expr>,
+    ) -> SqlResult<Expr> {
+        let SubqueryBinding { bound, mut arguments, .. } = inner;
         let pass = |value: Expr| match value.reads_columns() || value.is_volatile() {
             true => self.pass_argument(value, &mut arguments),
             false => value,
@@ -471,8 +487,20 @@ impl Binder<'_> {
             Some(fields) => fields,
             None => vec![self.expr(key, at)?],
         };
-        let SubqueryBinding { bound, arguments, .. } = self.bind_subquery(query, at)?;
-        check_subquery_width(bound.columns.len(), keys.len())?;
+        let inner = self.bind_subquery(query, at)?;
+        check_subquery_width(inner.bound.columns.len(), keys.len())?;
+        if let [key] = &keys[..]
+            && let Some(def) =
+                self.applicable_operator(op, [key, &column_expr(&inner.bound.columns, 0)])
+        {
+            let found = self.any_bound_row(keys, inner, at, |binder, mut keys, mut columns| {
+                let test = binder.operator_call(&def, [keys.remove(0), columns.remove(0)], "IN")?;
+                // `x <> ALL (…)` holds if the operator is false for no row.
+                Ok(if op.name == "=" { test } else { Expr::Not(Box::new(test)) })
+            })?;
+            return Ok(if negated { Expr::Not(Box::new(found)) } else { found });
+        }
+        let SubqueryBinding { bound, arguments, .. } = inner;
         let (mut lefts, mut rights) = (Vec::new(), Vec::new());
         for (index, (key, column)) in keys.into_iter().zip(&bound.columns).enumerate() {
             let other = Expr::Column { index, ty: column.ty, typmod: column.typmod };
@@ -521,6 +549,16 @@ fn simplify_exists(mut plan: Logical) -> Logical {
         }
         plan => plan,
     }
+}
+
+/// Returns whether `expr` has a subquery with a locking clause.
+pub(super) fn locks_rows(expr: &ast::Expr) -> bool {
+    let mut is_found = false;
+    ast::Node::Expr(expr).walk(&mut |node| {
+        charge(1);
+        is_found |= matches!(node, ast::Node::Query(query) if !query.locks.is_empty());
+    });
+    is_found
 }
 
 fn one_column() -> SqlError {

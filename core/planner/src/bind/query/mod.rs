@@ -14,6 +14,7 @@ pub(super) mod rows_from;
 mod sample_rows;
 pub(super) mod search_and_cycle;
 pub(super) mod select;
+mod set_chains;
 pub(super) mod values;
 pub(super) mod view;
 
@@ -329,27 +330,6 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds a left-deep chain of set operations iteratively, so that a long chain cannot overflow
-    /// the stack.
-    fn set_operations(&mut self, body: &SetExpr) -> SqlResult<BoundQuery> {
-        let mut steps = Vec::new();
-        let mut first = body;
-        while let SetExpr::SetOperation { left, op, all, right } = first {
-            steps.push((op, all, right.as_ref()));
-            first = left;
-        }
-        if steps.len() + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
-            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
-        }
-        let mut left = self.body(first, QueryModifiers::default())?;
-        while let Some((op, all, right)) = steps.pop() {
-            let right =
-                self.with_depth_check(|binder| binder.body(right, QueryModifiers::default()))?;
-            left = self.set_operation(*op, *all, left, right)?;
-        }
-        Ok(left)
-    }
-
     pub(super) fn set_operation(
         &mut self,
         op: SetOperator,
@@ -566,7 +546,7 @@ impl Binder<'_> {
         }
         let bound = self.without_input_row(bound, &mut at, preludes)?;
         let from = bound.ty();
-        let int8 = self.exprs.coerce(bound, SqlType::Int8, -1, CastContext::Assignment);
+        let int8 = self.coerce(bound, SqlType::Int8, -1, CastContext::Assignment);
         int8.map(Some).map_err(|error| {
             if error.state != SqlState::CannotCoerce {
                 return error;
