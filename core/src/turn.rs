@@ -104,6 +104,7 @@ impl State {
     /// builds, and aborting stale transactions and intents.
     pub fn run_maintenance(&mut self) {
         self.memory.limit_index_builds(&self.env, &mut self.replicas);
+        self.maintain_history();
         self.replicas.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.memory.build_directories(&self.env, &mut self.replicas);
         self.memory.limit_deferred_writes(&self.env, &mut self.replicas);

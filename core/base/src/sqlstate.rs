@@ -205,6 +205,7 @@ states! {
     IdleSessionTimeout = "57P05",
     IoError = "58030",
     UndefinedFile = "58P01",
+    SnapshotTooOld = "72000",
     RaiseException = "P0001",
     NoDataFound = "P0002",
     TooManyRows = "P0003",

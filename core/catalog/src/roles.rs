@@ -156,8 +156,12 @@ pub struct Membership {
 /// The setting whose default for a role limits the memory of its sessions on each instance.
 pub const MEMORY_LIMIT_SETTING: &str = "basalt.memory_limit";
 
+/// The setting that lets a session read the past of tables that its role does not own.
+pub const HISTORY_SETTING: &str = "allow_reading_history";
+
 /// The settings that only a superuser may change.
-pub const SUPERUSER_SETTINGS: [&str; 6] = [
+pub const SUPERUSER_SETTINGS: [&str; 7] = [
+    HISTORY_SETTING,
     MEMORY_LIMIT_SETTING,
     "log_min_duration_statement",
     "pg_stat_statements.track",

@@ -22,6 +22,7 @@ use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 use crate::expiry_activity::ExpiryActivity;
+use crate::history::TableHistory;
 use crate::replication_activity::ReplicationActivity;
 use crate::statistics::Statistics;
 
@@ -56,6 +57,8 @@ pub struct Activity {
     /// The in-doubt transactions, once for each replica set that has prepared them.
     pub in_doubt: Vec<InDoubtTransaction>,
     pub expiry: ExpiryActivity,
+    /// The history of the tables of which the reporting leaders have a share.
+    pub history: BTreeMap<TableId, TableHistory>,
 }
 
 /// A prepared transaction whose outcome is overdue. The rows that it writes cannot be used.
@@ -237,6 +240,7 @@ pub static EMPTY: Activity = Activity {
     statistics: Statistics::EMPTY,
     in_doubt: Vec::new(),
     expiry: ExpiryActivity::EMPTY,
+    history: BTreeMap::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -429,6 +433,8 @@ wire_struct!(Activity {
     in_doubt,
     #[since(4)]
     expiry,
+    #[since(5)]
+    history,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -527,6 +533,9 @@ impl Activity {
         self.statistics.merge(other.statistics);
         self.in_doubt.extend(other.in_doubt);
         self.expiry.merge(other.expiry);
+        for (table, history) in other.history {
+            self.history.entry(table).and_modify(|known| known.add(history)).or_insert(history);
+        }
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;

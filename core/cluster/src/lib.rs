@@ -32,6 +32,7 @@
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
 //! | [`expiry_activity`], [`expiry_pause`] | the progress of row expiry, and its pause |
+//! | [`history`] | how far back the past of a table can be read |
 //! | [`statistics`] | the statistics of statements and of hot buckets |
 //! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
 //! | `testing` | test fixtures |
@@ -61,6 +62,7 @@ pub mod expiry_pause;
 pub mod feed_position;
 pub mod governor;
 pub mod health;
+pub mod history;
 pub mod homes;
 mod live_copy;
 pub mod load;

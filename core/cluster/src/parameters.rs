@@ -47,6 +47,10 @@ pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
 /// The number of seconds for which a rebalancing step waits for the transactions that use its
 /// buckets before it aborts them.
 pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
+/// The share of an instance's memory, in percent, that old row versions may take.
+pub const HISTORY_MEMORY_PERCENT: &str = "history_memory_percent";
+/// The number of seconds for which old row versions are kept for reads of the past. 0 keeps none.
+pub const HISTORY_RETENTION: &str = "history_retention";
 /// The number of sessions from which the leader of a home is relieved by the other cores.
 pub const HOME_LEADER_SESSIONS: &str = "home_leader_sessions";
 /// The failure domain in which the leaders of a tier's replica sets are gathered, if any.
@@ -91,7 +95,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 25] = [
+pub static PARAMETERS: [Parameter; 27] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -205,6 +209,18 @@ pub static PARAMETERS: [Parameter; 25] = [
         ValueKind::Bool,
         "true",
         "Enables automatic rebalancing of buckets across replica sets.",
+    ),
+    parameter(
+        HISTORY_MEMORY_PERCENT,
+        ValueKind::Number(1, 50),
+        "5",
+        "Percentage of an instance's memory that old row versions may take while nothing else needs it.",
+    ),
+    parameter(
+        HISTORY_RETENTION,
+        ValueKind::Number(0, 2_592_000),
+        "3600",
+        "Seconds for which old row versions are kept for AS OF SYSTEM TIME; 0 keeps none.",
     ),
     parameter(
         HOME_LEADER_SESSIONS,

@@ -934,6 +934,9 @@ impl RingState {
         if key == parameters::EXPIRY_PAUSED {
             self.format().check_feature(Expiry::PAUSED_FORMAT, "pausing row expiry")?;
         }
+        if [parameters::HISTORY_MEMORY_PERCENT, parameters::HISTORY_RETENTION].contains(&key) {
+            self.format().check_feature(crate::history::FORMAT, key)?;
+        }
         if key == parameters::HOME_LEADER_SESSIONS {
             self.format().check_feature(FormatVersion(4), key)?;
         }

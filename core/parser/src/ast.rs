@@ -723,6 +723,13 @@ pub enum SessionStmt {
     SetSnapshot {
         id: String,
     },
+    /// A statement with `AS OF SYSTEM TIME`, whose `time` is a timestamp or a negative interval.
+    ReadPast {
+        time: String,
+        modes: TransactionModes,
+        /// The command tag: `BEGIN`, `START TRANSACTION`, or `SET` for `SET TRANSACTION`.
+        command: &'static str,
+    },
     SetTransaction {
         modes: TransactionModes,
         session: bool,

@@ -404,6 +404,21 @@ pub trait Engine: StatementEngine + Authenticator {
         async { Ok(false) }
     }
 
+    /// Makes `transaction`, which has not run a statement, read the snapshot `past`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 40001 or 57P03 if the leaders cannot take a snapshot, and with 0A000
+    /// until an upgrade is finalized.
+    fn read_past(
+        &self,
+        transaction: &Transaction,
+        past: crate::PastSnapshot,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (transaction, past, interrupt);
+        async { Err(SqlError::unsupported("AS OF SYSTEM TIME")) }
+    }
+
     /// Waits until this instance has completed [`StatementEngine::rollback_to_savepoint`], which
     /// continues in the background if it is large.
     fn wait_for_rollback(&self, transaction: &Transaction) -> impl Future<Output = ()> {

@@ -85,6 +85,7 @@ mod login;
 mod message_loop;
 pub mod output_queue;
 mod parameter_domains;
+mod past_snapshot;
 pub mod pid;
 mod plan_memory;
 mod planning;
@@ -129,6 +130,7 @@ pub use login::{
     Admission, Authenticator, Credentials, DatabaseRequest, LoginMethod, Role, SessionDatabase,
 };
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown, result_not_sent};
+pub use past_snapshot::PastSnapshot;
 pub use plan_memory::{PlanMemory, StatementMemory, count_tokens};
 pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};

@@ -28,6 +28,7 @@ use crate::audit::PendingRecord;
 use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
 use crate::horizon::{Horizon, ReadReport};
+use crate::past_snapshot::PastSnapshot;
 use crate::row_handles::RowHandles;
 use crate::settings::Settings;
 use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};
@@ -96,6 +97,8 @@ pub struct Transaction {
     /// The first attempt that has read rows.
     first_read: Cell<Option<u64>>,
     shared_snapshot: RefCell<Option<SharedSnapshot>>,
+    /// The earlier time that the transaction reads, if any. It never leaves that snapshot.
+    past: OnceCell<Box<PastSnapshot>>,
     /// The guard of a shared snapshot that the transaction has exported, and may since have left.
     exported_guard: RefCell<Option<Rc<Resolver<()>>>>,
     /// The positions of the leaders before the instant at which consistent reads were current.
@@ -242,6 +245,7 @@ impl Transaction {
             reads: Cell::default(),
             first_read: Cell::default(),
             shared_snapshot: RefCell::default(),
+            past: OnceCell::new(),
             exported_guard: RefCell::default(),
             horizon: RefCell::default(),
             last_report: Cell::default(),
@@ -336,6 +340,7 @@ impl Transaction {
     /// Sets the isolation level for a statement that is about to run. The level must not change
     /// after the first query.
     pub fn enter_statement(&self, is_read_committed: bool) {
+        let is_read_committed = is_read_committed && self.past().is_none();
         self.is_read_committed.set(is_read_committed);
         if is_read_committed {
             self.participants.borrow_mut().values_mut().for_each(|part| part.is_established = true);
@@ -699,6 +704,20 @@ impl Transaction {
         self.shared_snapshot.replace(Some(shared));
     }
 
+    /// Records that the leaders have rewound the transaction's global snapshot to `past`. It names
+    /// itself as the holder, so that a leader without that snapshot refuses its statements.
+    pub fn enter_past(&self, past: PastSnapshot) {
+        let groups = self.usable_groups().into();
+        self.share_snapshot(SharedSnapshot { holder: self.id, groups, guard: None });
+        self.past.set(Box::new(past)).expect("a transaction reads only one time");
+    }
+
+    /// Returns the earlier time that the transaction reads, if any.
+    #[inline]
+    pub fn past(&self) -> Option<&PastSnapshot> {
+        self.past.get().map(|past| &**past)
+    }
+
     /// Makes the next statements read the snapshot of the first query, if there has been one and
     /// the transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
     pub fn keep_snapshot(&self) {
@@ -728,6 +747,9 @@ impl Transaction {
     /// the present.
     #[inline]
     pub fn leave_shared_snapshot(&self) {
+        if self.past().is_some() {
+            return;
+        }
         self.has_left_snapshot.set(true);
         self.keeps_snapshot.set(false);
         if self.shared_snapshot.take().is_some_and(|shared| shared.guard.is_some()) {
@@ -767,6 +789,9 @@ impl Transaction {
     /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over
     /// different replica sets.
     pub fn drop_global_snapshot(&self) {
+        if self.past().is_some() {
+            return;
+        }
         self.shared_snapshot.take();
         self.reads.set(ReadConsistency::Unverified);
     }

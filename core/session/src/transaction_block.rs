@@ -445,6 +445,14 @@ impl<E: Engine> Session<E> {
                 }
                 Ok(tag("ROLLBACK"))
             }
+            SessionStmt::ReadPast { time, modes, command } => {
+                // The block begins first, so that an error keeps the next statements from reading
+                // the present.
+                if *command != "SET" {
+                    self.begin(TransactionModes::default())?;
+                }
+                Box::pin(self.read_past(time, *modes)).await.map(|()| tag(command))
+            }
             SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),
             _ => Box::pin(self.run_utility(stmt, prepared, params, formats)).await,
         }

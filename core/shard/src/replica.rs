@@ -30,6 +30,7 @@ mod deferred_writes;
 mod feed;
 mod format;
 mod format_history;
+mod history;
 mod schema;
 mod shared_entry;
 
@@ -112,6 +113,7 @@ pub struct ShardReplica {
     committed_as_leader: LogIndex,
     commit_waiters: CommitWaiters,
     formats: FormatHistory,
+    history: history::History,
     index_builds: Vec<IndexBuild>,
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The tables of these drafts that may have been [filled](ShardReplica::fill).
@@ -346,6 +348,7 @@ impl ShardReplica {
             committed_as_leader: applied,
             commit_waiters: CommitWaiters::default(),
             formats: FormatHistory::new(position.format),
+            history: Default::default(),
             index_builds: Vec::new(),
             filled_tables: tables_of(&position.drafts),
             compressor: Compressor::default(),
@@ -675,6 +678,7 @@ impl ShardReplica {
         self.unlisted_changes.remove(&transaction);
         let ended = self.ledger.end(index, transaction, commit.and(Some(stamp)), others);
         let Some(prepared) = ended else { return 0 };
+        self.history.note_commit(index, stamp..commit.unwrap_or_default(), &prepared);
         if !prepared.intents.is_empty() {
             self.store.decide_intents(index, commit);
             self.deferred.ended = Some((index, transaction));
@@ -982,6 +986,7 @@ impl ShardReplica {
         self.filled_tables = tables_of(&position.drafts);
         self.drafts = position.drafts;
         self.formats = FormatHistory::new(position.format);
+        self.history = Default::default();
         self.backlog.clear();
         self.after_unloaded.retain(|entry| entry.index > index);
         self.rollback_target = None;

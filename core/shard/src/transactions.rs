@@ -54,6 +54,7 @@ mod liveness;
 mod locking;
 mod missing_writes;
 mod overlay;
+mod past_snapshot;
 mod read_committed;
 mod recording;
 mod retained_snapshots;
@@ -670,7 +671,7 @@ impl Transactions {
                 || open.writes.has_spilled_writes()
                 || open.writes.has_more_keys_than(entry_rows)
         };
-        self.open.get(&id).is_some_and(|open| is_large(open))
+        self.open.get(&id).is_some_and(|open| is_large(open) && open.snapshot_holder.is_none())
     }
 
     fn each_open(&self) -> impl Iterator<Item = (&TransactionId, &OpenTransaction)> {

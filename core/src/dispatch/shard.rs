@@ -14,7 +14,7 @@ use crate::txn::commit::{self, one_round, outcomes, try_roll_back};
 use crate::txn::locks::{freeze, migration_gate};
 use crate::txn::remote::apply;
 use crate::txn::remote::remote_read::{ReadMode, read, read_at_once};
-use crate::txn::snapshots::global_snapshot;
+use crate::txn::snapshots::{global_snapshot, past_snapshot};
 use crate::wait::{boxed, hold, respond_when_committed};
 
 /// Returns the transaction that `request` opens on this leader, unless it is open already.
@@ -235,6 +235,9 @@ pub async fn handle_request(
         }
         ShardRequest::ImportSnapshot { transaction } => {
             instance.borrow_mut().import_snapshot(transaction).map(|()| None)
+        }
+        ShardRequest::ReadPast { transaction, stamp, tables } => {
+            boxed(|| past_snapshot::serve(instance, transaction, stamp, tables)).await
         }
         ShardRequest::Thaw { transaction } => {
             let state = &mut *instance.borrow_mut();

@@ -87,7 +87,7 @@ use crate::txn::commit::definitions::finish_definition_reads;
 use crate::txn::commit::{self, definitions};
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::reads::ring_reads::reads_ring_only;
-use crate::txn::snapshots::exported_snapshot;
+use crate::txn::snapshots::{exported_snapshot, past_snapshot};
 use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -614,6 +614,15 @@ impl Engine for InstanceEngine {
         exporter: TransactionId,
     ) -> SqlResult<bool> {
         boxed(|| exported_snapshot::import(&self.instance, transaction, exporter)).await
+    }
+
+    async fn read_past(
+        &self,
+        transaction: &Transaction,
+        past: basalt_session::PastSnapshot,
+        interrupt: &Interrupt,
+    ) -> SqlResult<()> {
+        boxed(|| past_snapshot::begin(&self.instance, transaction, past, interrupt)).await
     }
 
     async fn wait_for_rollback(&self, transaction: &Transaction) {

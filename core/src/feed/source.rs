@@ -314,7 +314,9 @@ pub fn inherit_feed(
     clock: Timestamp,
     retention: Option<FeedRetention>,
 ) -> SqlResult<()> {
-    let Some(retention) = retention else { return Ok(()) };
-    change_feed(env, replicas, FeedChange::Retain(retention))?;
+    if let Some(retention) = retention {
+        change_feed(env, replicas, FeedChange::Retain(retention))?;
+    }
+    // Reads of the past need this order of the stamps even without a feed.
     advance_stamp(env, replicas, clock)
 }

@@ -148,7 +148,9 @@ pub(super) fn snapshot_kind(
     transaction: &Transaction,
     is_read_committed: bool,
 ) -> Option<SnapshotKind> {
-    if transaction.has_draft() || transaction.has_written() || transaction.has_locked() {
+    let has_changes =
+        transaction.has_draft() || transaction.has_written() || transaction.has_locked();
+    if has_changes || transaction.past().is_some() {
         return None;
     }
     let is_new = transaction.participants().is_empty() && !transaction.reads_retained_snapshot();

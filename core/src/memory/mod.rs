@@ -23,7 +23,8 @@
 //! gets them later from the leader's WAL. [`memory_limits`](crate::replication::memory_limits)
 //! stops a replica whose limit is too low for the rows in its log.
 //!
-//! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
+//! The block cache of cold tables and the old row versions for reads of the past count as free
+//! memory, because they shrink when other uses grow.
 
 pub mod state;
 
@@ -329,8 +330,9 @@ impl State {
     /// instance's budget to the remaining capacity. Clears the plan cache if no capacity
     /// remains, or if it may be the reason that writes are about to fail.
     pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
+        let history = self.replicas.shard.as_ref().map_or(0, |own| own.store.old_versions.bytes());
         let uncounted = held.allocated.saturating_sub(
-            self.memory.counted_bytes(&self.replicas) + self.cold.space.cache_bytes(),
+            self.memory.counted_bytes(&self.replicas) + self.cold.space.cache_bytes() + history,
         );
         self.memory.sample =
             MemorySample { uncounted, resident: held.resident, ..self.memory.sample };

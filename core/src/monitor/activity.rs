@@ -174,6 +174,7 @@ impl State {
             statistics: Default::default(),
             in_doubt: health::in_doubt_transactions(self).take(IN_DOUBT_REPORTED_MAX).collect(),
             expiry: expiry_activity(self),
+            history: self.table_histories(),
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table

@@ -7,6 +7,7 @@
 
 pub mod bucket_map;
 pub mod catalog_clock;
+pub mod definition_stamps;
 pub mod handovers;
 pub mod leader;
 pub mod ring;

@@ -12,12 +12,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::{DatabaseId, GroupId, LogIndex, SqlResult, Term};
+use basalt_cluster::draft_registry::DraftEntry;
 use basalt_cluster::homes::Home;
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
+
+use super::definition_stamps::DefinitionStamps;
 
 /// The outcome of a ring proposal.
 #[derive(Debug)]
@@ -58,6 +61,7 @@ impl CommitWaiter for Proposer {
 pub struct RingReplica {
     pub group: Group,
     pub state: RingState,
+    pub definition_stamps: DefinitionStamps,
     /// The views of `state` that sessions have asked for since it last changed.
     views: RefCell<BTreeMap<DatabaseId, Rc<RingState>>>,
     /// The latest result of [`RingReplica::in_existing_database`] since `state` last changed.
@@ -84,6 +88,7 @@ impl RingReplica {
     pub fn new(group: Group, state: RingState, applied: LogIndex) -> RingReplica {
         RingReplica {
             changed_leaders: state.replicasets.keys().copied().collect(),
+            definition_stamps: DefinitionStamps::new(&state),
             group,
             state,
             views: RefCell::default(),
@@ -199,7 +204,14 @@ impl RingReplica {
                         self.changed_leaders.push(id);
                     }
                     self.forget_derived_state();
-                    self.state.apply(entry.index, &decoded)
+                    let version = self.state.catalog.version;
+                    let outcome = self.state.apply(entry.index, &decoded);
+                    if let RingEntry::Draft(DraftEntry::Commit(commit)) = &decoded
+                        && self.state.catalog.version != version
+                    {
+                        self.definition_stamps.record(commit, &self.state);
+                    }
+                    outcome
                 }
                 Err(error) => {
                     let index = entry.index;
@@ -219,6 +231,7 @@ impl RingReplica {
     /// Replaces the state with that of a snapshot taken at `index`.
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
         self.changed_leaders = state.replicasets.keys().copied().collect();
+        self.definition_stamps = DefinitionStamps::new(&state);
         self.state = state;
         self.forget_derived_state();
         self.advance_applied(index);

@@ -122,6 +122,8 @@ pub enum ShardRequest {
     },
     /// Copies the snapshot of the transaction's holder. Fails with `42704` if there is none.
     ImportSnapshot { transaction: TransactionProgress },
+    /// Moves the transaction's snapshot by stamp back to `stamp`, and makes `tables` readable.
+    ReadPast { transaction: TransactionId, stamp: Timestamp, tables: Vec<TableId> },
     /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
     Thaw { transaction: TransactionId },
     /// Migrates buckets to another replica set.
@@ -528,6 +530,10 @@ impl Wire for ShardRequest {
                 put!(w, 14, transaction, coverage, stamp)
             }
             ShardRequest::ImportSnapshot { transaction } => put!(w, 40, transaction),
+            ShardRequest::ReadPast { transaction, stamp, tables } => {
+                w.require(basalt_cluster::history::FORMAT);
+                put!(w, 117, transaction, stamp, tables)
+            }
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
             ShardRequest::Prepare { transaction, primary, offer } => {
                 put!(w, 3, transaction, primary, offer)
@@ -639,6 +645,10 @@ impl Wire for ShardRequest {
                 stamp: Wire::read(r)?,
             },
             40 => ShardRequest::ImportSnapshot { transaction: Wire::read(r)? },
+            117 if r.format() >= basalt_cluster::history::FORMAT => {
+                let (transaction, stamp) = Wire::read(r)?;
+                ShardRequest::ReadPast { transaction, stamp, tables: Wire::read(r)? }
+            }
             15 => ShardRequest::Thaw { transaction: Wire::read(r)? },
             17 => ShardRequest::PinBuckets { transaction: Wire::read(r)? },
             16 => ShardRequest::RunFragment {

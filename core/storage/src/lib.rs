@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`store`], [`table`] | the MVCC store of one Raft group, and its tables |
 //! | `mvcc_tree`, [`version`], `scan` | row versions and visibility within one bucket |
+//! | [`version_log`] | the versions that garbage collection has removed, for reads of the past |
 //! | `btree`, [`inline_key`] | the B+trees that hold the newest row versions and index entries |
 //! | `bucket_trees` | the buckets of a table |
 //! | [`secondary`], `index_tree` | secondary indexes, and the primary keys of all buckets in order |
@@ -72,6 +73,7 @@ mod table_map;
 pub mod term_search;
 mod verify;
 pub mod version;
+pub mod version_log;
 pub mod wal;
 
 pub use basalt_lsm as lsm;

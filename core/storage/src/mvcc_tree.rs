@@ -246,13 +246,13 @@ impl MvccTree {
     }
 
     /// [Prunes](MvccTree::prune) the strictly ascending `keys`, and calls `removed` with each
-    /// removed version that may have a row. Returns the keys that are no longer in the tree as a
-    /// result.
+    /// removed version that may have a row, and the timestamp of its successor. Returns the keys
+    /// that are no longer in the tree as a result.
     pub fn prune_run<'k>(
         &mut self,
         keys: &[&'k [u8]],
         horizon: AsOf,
-        mut removed: impl FnMut(&[u8], VersionRef<'_>),
+        mut removed: impl FnMut(&[u8], VersionRef<'_>, Timestamp),
     ) -> Vec<&'k [u8]> {
         let (mut rewritten, mut deleted) = (Vec::new(), Vec::new());
         self.newest.change_run(keys, &mut |at, found| {
@@ -262,7 +262,8 @@ impl MvccTree {
                 return KeyChange::Keep;
             }
             if has_older {
-                self.older.remove(keys[at]).iter().for_each(|old| removed(keys[at], old.get()));
+                let older = self.older.remove(keys[at]);
+                for_each_period(&older, version.ts, |old, until| removed(keys[at], old, until));
             }
             if version.row.is_some() {
                 return KeyChange::ForgetOlder;
@@ -271,7 +272,7 @@ impl MvccTree {
             KeyChange::Remove
         });
         for key in rewritten {
-            self.prune(key, horizon).iter().for_each(|old| removed(key, old.get()));
+            self.prune(key, horizon, |old, until| removed(key, old, until));
         }
         deleted
     }
@@ -319,12 +320,19 @@ impl MvccTree {
 
     /// Removes and returns the versions that no snapshot at or after `horizon` can see: all
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
-    /// tombstone.
+    /// tombstone. Calls `superseded` with each of the former and the timestamp of its successor.
     #[inline(always)]
-    pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
+    pub fn prune(
+        &mut self,
+        key: &[u8],
+        horizon: AsOf,
+        superseded: impl FnMut(VersionRef<'_>, Timestamp),
+    ) -> Vec<Version> {
         let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
-        if self.newest.forget_hidden_older(key, horizon) {
-            return self.older.remove(key);
+        if let Some(newest) = self.newest.forget_hidden_older(key, horizon) {
+            let taken = self.older.remove(key);
+            for_each_period(&taken, newest, superseded);
+            return taken;
         }
         let Some(Record { version: newest, has_older }) = self.newest.get(key) else {
             return Vec::new();
@@ -335,6 +343,8 @@ impl MvccTree {
             true => older.len(),
             false => older.iter().rposition(|version| is_visible(version.get())).unwrap_or(0),
         };
+        let oldest_kept = older.get(obsolete).map_or(newest.ts, |version| version.get().ts);
+        for_each_period(&older[..obsolete], oldest_kept, superseded);
         let take = |older: &mut Vec<Version>| older.drain(..obsolete).collect();
         let mut taken = if obsolete > 0 { self.take_older(key, take) } else { Vec::new() };
         if is_dead {
@@ -400,6 +410,19 @@ impl MvccTree {
             None => self.newest.remove(key),
         }
         Some(taken)
+    }
+}
+
+/// Calls `visit` with each of the consecutive `versions` of a key, and the timestamp of its
+/// successor. That of the last one is `end`.
+#[inline(always)]
+fn for_each_period(
+    versions: &[Version],
+    end: Timestamp,
+    mut visit: impl FnMut(VersionRef<'_>, Timestamp),
+) {
+    for (at, version) in versions.iter().enumerate() {
+        visit(version.get(), versions.get(at + 1).map_or(end, |next| next.get().ts));
     }
 }
 

@@ -18,6 +18,7 @@
 //! Each write that supersedes a version queues its key. Once no reader can precede the write's
 //! timestamp, the older versions are freed, so the cost is proportional to the number of writes and
 //! not to the table size. A [`GcPin`] protects the versions that a reader or snapshot scan needs.
+//! A copy of each freed version goes to the [`VersionLog`].
 //! Dropped tables, indexes and buckets become invisible immediately and are freed in slices.
 //!
 //! For a [cold table](crate::cold), the store holds only the recent writes. Such a table is read
@@ -58,6 +59,7 @@ use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::VersionChain;
 use crate::ordered_map::KeyRange;
 use crate::table_map::TableMap;
+use crate::version_log::VersionLog;
 
 /// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
@@ -231,6 +233,8 @@ pub struct Store {
     scans: Vec<(u64, Weak<AsOf>)>,
     /// The containers that retain dropped buckets, one for each snapshot scan.
     dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
+    /// The collected versions of the tables in memory.
+    pub old_versions: VersionLog,
     /// The oldest readable timestamp. Earlier reads could miss collected versions.
     readable_from: Timestamp,
     /// Whether tables can be cold. Otherwise all of them are in memory, whatever their engine.
@@ -356,6 +360,7 @@ impl Store {
         self.incompatible_since.remove(&table);
         self.generation.remove(&table);
         let Some(mut table) = self.tables.remove(&table) else { return };
+        self.old_versions.remove_table(table.storage_id());
         if table.cold.take().is_some() {
             self.cold_table_ids.remove(&table.def().id);
             self.cold_bytes -= table.bytes();
@@ -485,6 +490,12 @@ impl Store {
         self.generation.get(&table).copied()
     }
 
+    /// Returns the ID of the table's physical storage, which a truncation or rewrite replaces, or
+    /// `None` if the table does not exist.
+    pub fn storage_id(&self, table: TableId) -> Option<u64> {
+        self.tables.get(&table).map(Table::storage_id)
+    }
+
     /// Returns the number of table changes so far. Tables that are created, truncated or rewritten
     /// later have a higher [`Store::generation`].
     pub fn table_changes(&self) -> u64 {
@@ -510,9 +521,19 @@ impl Store {
         id: TableId,
         change: impl FnOnce(&mut Table) -> T,
     ) -> Option<T> {
+        self.change_with_log(id, |table, _| change(table))
+    }
+
+    /// Like [`Store::change`], for a change that adds to the log of old versions.
+    #[inline(always)]
+    fn change_with_log<T>(
+        &mut self,
+        id: TableId,
+        change: impl FnOnce(&mut Table, &mut VersionLog) -> T,
+    ) -> Option<T> {
         let table = self.tables.get_mut(&id)?;
         let before = table.bytes();
-        let result = change(table);
+        let result = change(table, &mut self.old_versions);
         let after = table.bytes();
         self.held_bytes = self.held_bytes + after - before;
         if table.cold.is_some() {

@@ -26,6 +26,7 @@ use crate::key_directory::{BackfillProgress, KeyDirectory, directory_index};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 use crate::row_fetcher::{FetchedRow, RowFetcher};
+use crate::version_log::VersionLog;
 
 /// The version of a key that is visible to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -671,15 +672,22 @@ impl Table {
     }
 
     /// Frees the versions of the strictly ascending `keys` that no reader at or after `horizon` can
-    /// see.
-    pub fn prune_run(&mut self, bucket: BucketId, keys: &[&[u8]], horizon: AsOf) {
+    /// see. Those of a table in memory are added to `log`.
+    pub fn prune_run(
+        &mut self,
+        bucket: BucketId,
+        keys: &[&[u8]],
+        horizon: AsOf,
+        log: &mut VersionLog,
+    ) {
         if self.cold.is_some() {
-            return keys.iter().for_each(|key| self.prune(bucket, key, horizon));
+            return keys.iter().for_each(|key| self.prune(bucket, key, horizon, log));
         }
         self.digests.get_mut().mark_changed(bucket);
         let Some(tree) = self.buckets.get_mut(bucket) else { return };
         let before = tree.bytes();
-        let deleted = tree.prune_run(keys, horizon, |key, version| {
+        let deleted = tree.prune_run(keys, horizon, |key, version, until| {
+            log.append_superseded(self.storage_id, bucket, key, version, until);
             let Some(row) = version.row else { return };
             let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
             for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {

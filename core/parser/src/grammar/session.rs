@@ -16,9 +16,10 @@ use crate::token_cursor::Cursor;
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
     let stmt = if cursor.consume_keyword("BEGIN") {
         transaction_word(cursor);
-        SessionStmt::Begin { modes: modes(cursor)?, start: false }
+        modes_and_time(cursor, "BEGIN", |modes| SessionStmt::Begin { modes, start: false })?
     } else if cursor.consume_keywords(&["START", "TRANSACTION"]) {
-        SessionStmt::Begin { modes: modes(cursor)?, start: true }
+        let begin = |modes| SessionStmt::Begin { modes, start: true };
+        modes_and_time(cursor, "START TRANSACTION", begin)?
     } else if cursor.peek_keywords(&["COMMIT", "PREPARED"])
         || cursor.peek_keywords(&["ROLLBACK", "PREPARED"])
     {
@@ -87,9 +88,24 @@ fn chain(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
     Ok(!no)
 }
 
-/// Parses zero or more transaction modes, optionally separated by commas.
-fn modes(cursor: &mut Cursor<'_>) -> SqlResult<TransactionModes> {
-    let mut modes = TransactionModes::default();
+/// Parses the transaction modes of `command`. Unless `AS OF SYSTEM TIME` is among them, returns the
+/// statement that `plain` builds.
+fn modes_and_time(
+    cursor: &mut Cursor<'_>,
+    command: &'static str,
+    plain: impl FnOnce(TransactionModes) -> SessionStmt,
+) -> SqlResult<SessionStmt> {
+    let before = modes(cursor, TransactionModes::default())?;
+    if !cursor.consume_keywords(&["AS", "OF", "SYSTEM", "TIME"]) {
+        return Ok(plain(before));
+    }
+    let time = cursor.string()?;
+    cursor.consume_token(&Token::Comma);
+    Ok(SessionStmt::ReadPast { time, modes: modes(cursor, before)?, command })
+}
+
+/// Parses zero or more transaction modes, optionally separated by commas, and adds them to `modes`.
+fn modes(cursor: &mut Cursor<'_>, mut modes: TransactionModes) -> SqlResult<TransactionModes> {
     loop {
         if cursor.consume_keywords(&["ISOLATION", "LEVEL"]) {
             modes.isolation = Some(isolation(cursor)?);
@@ -124,13 +140,17 @@ fn isolation(cursor: &mut Cursor<'_>) -> SqlResult<Isolation> {
 
 fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     if cursor.consume_keywords(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]) {
-        return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: true });
+        return Ok(SessionStmt::SetTransaction {
+            modes: modes(cursor, Default::default())?,
+            session: true,
+        });
     }
     if cursor.consume_keywords(&["TRANSACTION", "SNAPSHOT"]) {
         return Ok(SessionStmt::SetSnapshot { id: cursor.string()? });
     }
     if cursor.consume_keyword("TRANSACTION") {
-        return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: false });
+        let set = |modes| SessionStmt::SetTransaction { modes, session: false };
+        return modes_and_time(cursor, "SET", set);
     }
     if cursor.consume_keyword("CONSTRAINTS") {
         let mut names = Vec::new();

@@ -131,6 +131,7 @@ fn controls_transaction(stmt: &SessionStmt) -> bool {
             | SessionStmt::Release { .. }
             | SessionStmt::RollbackTo { .. }
             | SessionStmt::SetSnapshot { .. }
+            | SessionStmt::ReadPast { .. }
     )
 }
 
@@ -209,7 +210,7 @@ fn check_writable(context: &SessionContext, prepared: &Prepared) -> SqlResult<()
         .settings
         .borrow()
         .forbids_write(prepared.access.relations.changes_only_temporary_tables)
-        || transaction.is_some_and(|own| own.routines.get().is_read_only)
+        || transaction.is_some_and(|own| own.routines.get().is_read_only || own.past().is_some())
     {
         let message = format!("cannot execute {command} in a read-only transaction");
         return Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message));

@@ -137,6 +137,12 @@ pub static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
 });
 
 static COMMON_SETTINGS: &[Setting] = &[
+    row(
+        basalt_catalog::roles::HISTORY_SETTING,
+        "off",
+        SettingKind::Bool,
+        "Allows AS OF SYSTEM TIME on the tables of other roles.",
+    ),
     reported("application_name", "", SettingKind::Text, "Name of the application, for monitoring."),
     row(
         "array_nulls",

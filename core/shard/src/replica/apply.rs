@@ -235,6 +235,7 @@ impl ShardReplica {
             self.apply_schema(&entry.data);
         }
         self.ledger.committed(entry.index);
+        self.log_late_commits(entry.index);
         self.applied = entry.index;
         self.applied_term = entry.term;
         self.speculated = self.speculated.max(entry.index);
@@ -247,6 +248,9 @@ impl ShardReplica {
             panic!("log entry {} is not a valid bucket change", entry.index);
         };
         let (emptied, arrived) = self.ledger.change_buckets(&change);
+        if let BucketChange::Own { buckets, .. } | BucketChange::Adopt { buckets, .. } = &change {
+            self.history.note_arrival(buckets);
+        }
         emptied.into_iter().for_each(|bucket| self.store.drop_bucket(bucket));
         if let BucketChange::Arrive(MigrationPart { cleared, mut rows, .. }) = change {
             for table in cleared {
@@ -430,6 +434,7 @@ impl ShardReplica {
         if self.speculated > keep {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
             self.ledger.undo_above(keep);
+            self.history.undo_above(keep);
             self.formats.undo_above(keep);
             self.rollback_target = Some(keep);
             self.continue_rollback();

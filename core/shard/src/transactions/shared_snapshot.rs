@@ -24,9 +24,10 @@ pub(super) struct HeldSnapshot {
 }
 
 impl Transactions {
-    /// Returns whether the transaction `id` has a global snapshot on the leader `shard`.
+    /// Returns whether the transaction `id` has a global snapshot on the leader `shard` that others
+    /// can share.
     pub fn holds_snapshot(&self, shard: &ShardReplica, id: TransactionId) -> bool {
-        self.open.get(&id).is_some_and(|open| open.is_pinned_on_leader(shard))
+        self.open.get(&id).is_some_and(|open| open.is_pinned_on_leader(shard) && !open.reads_past())
     }
 
     /// Returns the snapshot of the holder in `progress`, unless the transaction already has it.
@@ -46,7 +47,7 @@ impl Transactions {
             return Ok(None);
         }
         let is_new = own.is_none_or(|own| own.attempt < progress.attempt && own.write_bytes == 0);
-        let held = self.open.get(&holder).filter(|of| is_new && of.is_pinned_on_leader(shard));
+        let held = self.open.get(&holder).filter(|_| is_new && self.holds_snapshot(shard, holder));
         let &OpenTransaction { snapshot_ts, table_changes, bucket_changes, ref patch, .. } =
             &**held.ok_or_else(transaction_lost)?;
         let patch = patch.clone();
@@ -75,6 +76,9 @@ impl OpenTransaction {
     /// Moves the transaction from its shared snapshot to the newest commit, unless it `keeps_copy`.
     /// If one of its reads is no longer current, its next statement fails.
     pub(super) fn leave_shared_snapshot(&mut self, shard: &mut ShardReplica, keeps_copy: bool) {
+        if self.reads_past() {
+            return;
+        }
         basalt_runtime::sometimes!("transaction: leaves a shared snapshot");
         // The buffer has the rows of the patch, which must not be committed again.
         (self.snapshot_holder, self.writes) = (None, WriteBuffer::new(shard.store.work()));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use basalt_base::{BucketId, GroupId, SqlResult, TableId, Timestamp};
+use basalt_base::{BucketId, GroupId, SqlError, SqlResult, TableId, Timestamp};
 use basalt_storage::Store;
 
 use super::errors::{conflict, no_leader};
@@ -36,6 +36,8 @@ pub(super) struct SnapshotPatch {
     pub unreadable: BTreeMap<TableId, GroupId>,
     /// The tables whose rows have been removed from the patch.
     pub incomplete: BTreeSet<TableId>,
+    /// For a snapshot of the [past](super::past_snapshot), the tables that have been loaded.
+    pub past_tables: Option<BTreeSet<TableId>>,
 }
 
 impl SnapshotPatch {
@@ -43,14 +45,18 @@ impl SnapshotPatch {
     pub(super) fn without_rows(&self) -> SnapshotPatch {
         let writes = self.commits.iter().flat_map(|commit| &commit.prepared.writes);
         let incomplete = writes.map(|write| write.table).collect();
-        SnapshotPatch { commits: Vec::new(), unreadable: self.unreadable.clone(), incomplete }
+        SnapshotPatch { unreadable: self.unreadable.clone(), incomplete, ..Default::default() }
     }
 
-    /// Fails with SQLSTATE `57P03` or `40001` if the snapshot does not determine the rows of
-    /// `table`.
+    /// Fails with SQLSTATE `57P03`, `40001` or `0A000` if the snapshot does not determine the rows
+    /// of `table`.
     pub(super) fn check_readable(&self, table: TableId) -> SqlResult<()> {
         if self.incomplete.contains(&table) {
             return Err(conflict("a table was written while its snapshot was being taken"));
+        }
+        let is_loaded = self.past_tables.as_ref().is_none_or(|loaded| loaded.contains(&table));
+        if !is_loaded && table >= TableId::FIRST_USER {
+            return Err(SqlError::unsupported("this way of reading a table as of a past time"));
         }
         self.unreadable.get(&table).map_or(Ok(()), |decider| Err(no_leader(*decider)))
     }

@@ -13,7 +13,7 @@
 //! No other commit up to the stamp can follow one of the patch on the same row, so a reader
 //! overlays the patch like writes of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::{GroupId, SqlResult, Timestamp, TransactionId, TransactionProgress};
@@ -114,8 +114,7 @@ impl Transactions {
         }
         if !commits.is_empty() || !unreadable.is_empty() {
             basalt_runtime::sometimes!("transaction: a snapshot by stamp has a patch");
-            open.patch =
-                Some(Rc::new(SnapshotPatch { commits, unreadable, incomplete: BTreeSet::new() }));
+            open.patch = Some(Rc::new(SnapshotPatch { commits, unreadable, ..Default::default() }));
         }
         open.gc_pin = Some(shard.store.pin(AsOf::ts(stamp)));
         (open.snapshot_ts, open.is_pinned) = (stamp, true);

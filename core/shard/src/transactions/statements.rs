@@ -262,9 +262,11 @@ impl Transactions {
         now: Mono,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
-        let is_late =
-            self.open.get(&progress.id).is_some_and(|open| progress.attempt < open.attempt);
-        if shard.leader_term().is_none() || is_late {
+        let must_stay =
+            |open: &OpenTransaction| progress.attempt < open.attempt || open.reads_past();
+        if shard.leader_term().is_none()
+            || self.open.get(&progress.id).is_some_and(|open| must_stay(open))
+        {
             return Err(transaction_lost());
         }
         self.complete_rollback(progress.id);

@@ -160,6 +160,12 @@ pub async fn open<'a>(
 }
 
 impl OpenSnapshot<'_> {
+    /// Raises the stamp of a snapshot by stamp to at least `oldest`.
+    #[must_use]
+    pub fn not_before(self, oldest: Timestamp) -> Self {
+        OpenSnapshot { stamp: self.stamp.map(|stamp| stamp.max(oldest)), ..self }
+    }
+
     /// Performs the remaining steps of [`take`]. A strict snapshot awaits `while_frozen` before
     /// commits resume.
     pub async fn pin<T>(self, while_frozen: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {

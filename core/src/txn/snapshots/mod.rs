@@ -3,5 +3,6 @@
 
 pub mod exported_snapshot;
 pub mod global_snapshot;
+pub mod past_snapshot;
 pub mod pending_snapshot;
 pub mod shared_snapshot;

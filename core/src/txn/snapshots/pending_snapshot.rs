@@ -8,6 +8,7 @@
 //! | a call of `pg_export_snapshot()` | global |
 //! | the first query of a `READ ONLY` or `REPEATABLE READ` transaction | the one that it keeps |
 //! | the opening of a cursor at READ COMMITTED that reads tables later | one for its fetches |
+//! | the first read of a table `AS OF SYSTEM TIME` | that table's part of the [past](super::past_snapshot) |
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::{ColumnsRead, Plan};
@@ -15,7 +16,7 @@ use basalt_session::{Call, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
-use super::shared_snapshot;
+use super::{past_snapshot, shared_snapshot};
 use crate::errors::no_leader;
 use crate::message::{ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::client::{call_shard, outcome_to_error};
@@ -41,6 +42,9 @@ enum Method {
 #[inline(always)]
 pub fn is_needed(call: &Call<'_>) -> bool {
     let Some(transaction) = call.context.transaction.as_deref() else { return false };
+    if let Some(past) = transaction.past() {
+        return past_snapshot::needs_loading(call, past);
+    }
     let effects = &call.prepared.access.effects;
     (effects.exports_snapshot || effects.fixes_snapshot || is_first_query(call, transaction))
         && !transaction.has_global_snapshot()
@@ -71,6 +75,9 @@ fn is_first_query(call: &Call<'_>, transaction: &Transaction) -> bool {
 /// if rows that it has read have changed since.
 pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
     let transaction = call.context.transaction.as_deref().expect("it needs a snapshot");
+    if let Some(past) = transaction.past() {
+        return past_snapshot::load(instance, call, past).await;
+    }
     let (effects, has_read) = (&call.prepared.access.effects, transaction.has_read());
     if effects.exports_snapshot {
         check_export(transaction)?;

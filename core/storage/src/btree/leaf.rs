@@ -384,11 +384,15 @@ impl Leaf {
         self.rewrite(at, commit, has_older);
     }
 
-    /// Returns whether entry `at` has older versions, and is a row that is visible at `horizon`.
+    /// Returns the timestamp of entry `at` if it has older versions, and is a row that is visible
+    /// at `horizon`.
     #[inline]
-    pub fn hides_older(&self, at: usize, horizon: AsOf) -> bool {
-        self.flags(at) & (HAS_ROW | HAS_OLDER | IS_INTENT) == HAS_ROW | HAS_OLDER
-            && (horizon.includes(self.stamp_at(NEWEST)) || horizon.includes(self.entry(at).written))
+    pub fn hides_older_since(&self, at: usize, horizon: AsOf) -> Option<Timestamp> {
+        if self.flags(at) & (HAS_ROW | HAS_OLDER | IS_INTENT) != HAS_ROW | HAS_OLDER {
+            return None;
+        }
+        let written = self.entry(at).written;
+        horizon.includes(written).then_some(written.ts)
     }
 
     #[inline(always)]

@@ -21,6 +21,7 @@ pub mod run;
 #[cfg(test)]
 mod tests;
 
+use basalt_base::Timestamp;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 pub use leaf::prefetch;
@@ -270,16 +271,16 @@ impl PackedTree {
     }
 
     /// Clears `has_older` for `key` if its newest version is a row that is visible at `horizon`.
-    /// Returns whether it did so.
-    pub fn forget_hidden_older(&mut self, key: &[u8], horizon: AsOf) -> bool {
-        let mut is_forgotten = false;
+    /// Returns the timestamp of that row if it did so.
+    pub fn forget_hidden_older(&mut self, key: &[u8], horizon: AsOf) -> Option<Timestamp> {
+        let mut hidden_since = None;
         self.change(self.locate(key), |leaf, at| {
-            is_forgotten = leaf.hides_older(at, horizon);
-            if is_forgotten {
+            hidden_since = leaf.hides_older_since(at, horizon);
+            if hidden_since.is_some() {
                 leaf.set_has_older(at, false);
             }
         });
-        is_forgotten
+        hidden_since
     }
 
     /// Modifies the entry at `location` in place, if there is one, and splits its leaf if the

@@ -10,6 +10,7 @@ use super::files::row_key;
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::table::Table;
 use crate::version::{AsOf, VersionRef};
+use crate::version_log::VersionLog;
 
 /// Returns the sort key of the version in `chain` that is visible at `at`, if any.
 fn rank_at(chain: VersionChain<'_>, at: AsOf) -> Option<(Timestamp, LogIndex)> {
@@ -32,11 +33,22 @@ impl Table {
     }
 
     /// Frees the versions of `key` that no reader at or after `horizon` can see, and that a cold
-    /// table does not need for a flush.
+    /// table does not need for a flush. Those of a table in memory are added to `log`.
     #[inline(always)]
-    pub(crate) fn prune(&mut self, bucket: BucketId, key: &[u8], horizon: AsOf) {
+    pub(crate) fn prune(
+        &mut self,
+        bucket: BucketId,
+        key: &[u8],
+        horizon: AsOf,
+        log: &mut VersionLog,
+    ) {
         let Some(cold) = self.cold.as_deref() else {
-            return self.take_versions(bucket, key, |tree, key| tree.prune(key, horizon));
+            let storage_id = self.storage_id();
+            return self.take_versions(bucket, key, |tree, key| {
+                tree.prune(key, horizon, |version, until| {
+                    log.append_superseded(storage_id, bucket, key, version, until);
+                })
+            });
         };
         let Some(chain) = self.chain(bucket, key) else { return };
         let oldest = rank_at(chain, horizon);

@@ -185,9 +185,9 @@ impl Store {
             return;
         }
         let keys = run.iter().map(|written| written.key.as_slice());
-        self.change(table, |table| match run {
-            [only] => table.prune(bucket, only.key.as_slice(), horizon),
-            _ => table.prune_run(bucket, &keys.collect::<Vec<_>>(), horizon),
+        self.change_with_log(table, |table, log| match run {
+            [only] => table.prune(bucket, only.key.as_slice(), horizon, log),
+            _ => table.prune_run(bucket, &keys.collect::<Vec<_>>(), horizon, log),
         });
     }
 

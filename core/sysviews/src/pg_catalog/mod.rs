@@ -42,6 +42,7 @@ mod dependencies;
 mod expiry;
 mod extensions;
 pub mod functions;
+mod history;
 mod information_schema;
 mod operator_classes;
 mod operators;
@@ -97,6 +98,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
         .chain(&statement_stats::TABLES)
+        .chain(&history::TABLES)
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE, &column_stats::TABLE])
         .chain([&expiry::TABLE])
         .chain(&cumulative_stats::TABLES)

@@ -9,6 +9,7 @@ use basalt_cluster::activity::{
     Activity, ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
     RequestedRowLock, RoutingCounters, StatementWait, WaitEvent,
 };
+use basalt_cluster::history::{HistoryLimit, HistoryStart, TableHistory};
 use basalt_consensus::raft;
 use basalt_exec::{FirstRows, KeyRange, RowOrder, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
@@ -117,6 +118,7 @@ fn activity() -> ResponseKind {
     let lock =
         RequestedRowLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
     let event = WaitEvent::TransactionEnd;
+    let history = TableHistory { start: HistoryStart::never(HistoryLimit::Cold), bytes: 300 };
     ResponseKind::Activity(Box::new(Activity {
         replication: Default::default(),
         statistics: statistics(),
@@ -125,6 +127,7 @@ fn activity() -> ResponseKind {
         migrations: Vec::new(),
         in_doubt: Vec::new(),
         expiry: Default::default(),
+        history: [(TableId(16_384), history)].into(),
         cold: [(InstanceId(2), Default::default())].into(),
         backends: vec![Backend {
             pid: 1 << 18 | 1,
@@ -301,6 +304,7 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::RecallCommit { transaction: id, primary: other },
         ShardRequest::PinSnapshot { transaction, coverage, stamp: Some(clock) },
         ShardRequest::ImportSnapshot { transaction },
+        ShardRequest::ReadPast { transaction: id, stamp: clock, tables: vec![TableId(16_384)] },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },
         ShardRequest::IngestRows {

@@ -1,0 +1,174 @@
+//! A replica's history: the period for which its rows and its [log of old
+//! versions](basalt_storage::version_log) together determine the rows of the past.
+//!
+//! Every replica keeps its own history, so a new leader has one too. It begins when the replica has
+//! replayed its log or loaded a snapshot. The rows of a bucket arrive without their versions, so
+//! the history of their tables begins anew.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_base::{BucketId, LogIndex, Timestamp};
+use basalt_cluster::governor::CLOCK_TOLERANCE_US;
+use basalt_cluster::history::{HistoryLimit, HistoryStart};
+use basalt_runtime::{Mono, Now};
+use basalt_storage::version_log::{RecordKind, VersionRecord};
+use basalt_types::schema::TableDef;
+
+use super::ShardReplica;
+use crate::txn::ledger::PreparedTransaction;
+
+/// The interval at which the history adapts to the time and the free memory.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state of a replica's history, apart from the row versions.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The start for all tables, or `None` while no versions are kept.
+    start: Option<HistoryStart>,
+    is_disabled: bool,
+    /// The recent arrivals of buckets, oldest first. Each has a stamp that no commit to its rows on
+    /// the previous owner exceeds, or [`Timestamp::MAX`] until the next maintenance.
+    arrivals: VecDeque<(Timestamp, BTreeSet<BucketId>)>,
+    /// The late commits whose log entries may still be rolled back, in log order.
+    late_commits: VecDeque<LateCommit>,
+    next_maintenance: Mono,
+}
+
+/// A distributed transaction that the entry at `index` applies at a timestamp after its stamp.
+#[derive(Debug)]
+struct LateCommit {
+    index: LogIndex,
+    /// The period from the stamp to that timestamp.
+    period: Range<Timestamp>,
+    prepared: Rc<PreparedTransaction>,
+}
+
+impl History {
+    pub(super) fn note_arrival(&mut self, buckets: &[BucketId]) {
+        if self.start.is_some() {
+            self.arrivals.push_back((Timestamp::MAX, buckets.iter().copied().collect()));
+            self.next_maintenance = Mono::default();
+        }
+    }
+
+    /// Records that the entry at `index` commits `prepared`, whose rows belong to the past from the
+    /// start of `period` but have its end as their timestamp.
+    pub(super) fn note_commit(
+        &mut self,
+        index: LogIndex,
+        period: Range<Timestamp>,
+        prepared: &Rc<PreparedTransaction>,
+    ) {
+        if self.start.is_some() && !period.is_empty() {
+            self.late_commits.push_back(LateCommit { index, period, prepared: prepared.clone() });
+        }
+    }
+
+    pub(super) fn undo_above(&mut self, index: LogIndex) {
+        self.late_commits.retain(|commit| commit.index <= index);
+    }
+}
+
+impl ShardReplica {
+    /// Returns whether [`ShardReplica::maintain_history`] must be called.
+    #[inline]
+    pub fn is_history_due(&self, now: Mono) -> bool {
+        now >= self.history.next_maintenance && self.has_replayed()
+    }
+
+    /// Starts or stops keeping old row versions, and frees those that are older than `retention`
+    /// or exceed `bytes_max`.
+    pub fn maintain_history(&mut self, now: Now, retention: Duration, bytes_max: u64) {
+        let (stamp, next_maintenance) = (self.current_stamp(now), now.mono + MAINTENANCE_INTERVAL);
+        if retention.is_zero() {
+            self.history = History { is_disabled: true, next_maintenance, ..History::default() };
+            return self.store.old_versions.disable();
+        }
+        let history = &mut self.history;
+        let limit = if history.is_disabled { HistoryLimit::Retention } else { HistoryLimit::Start };
+        let mut start = history.start.unwrap_or(HistoryStart { stamp, limit });
+        let oldest =
+            Timestamp::from_micros(now.wall.0.saturating_sub(retention.as_micros() as u64));
+        start = start.max(HistoryStart { stamp: oldest, limit: HistoryLimit::Retention });
+        // Stamps never decrease. After the clock has been set back, they are not the times of their
+        // commits until it has caught up with them.
+        if stamp.micros() > now.wall.0 + 2 * CLOCK_TOLERANCE_US {
+            start = start.max(HistoryStart { stamp, limit: HistoryLimit::Clock });
+        }
+        for (arrived, _) in &mut history.arrivals {
+            *arrived = if *arrived == Timestamp::MAX { stamp } else { *arrived };
+        }
+        history.arrivals.retain(|(arrived, _)| *arrived > start.stamp);
+        (history.start, history.next_maintenance) = (Some(start), next_maintenance);
+        self.store.old_versions.expire(start.stamp);
+        self.store.old_versions.set_limit(bytes_max);
+    }
+
+    /// Returns the earliest stamp at which this replica knows its rows of `table`, or `None` if it
+    /// has no share of the table. Changes of the definition are not considered.
+    pub fn history_start(&self, table: &TableDef) -> Option<HistoryStart> {
+        let is_own = |bucket: &BucketId| match table.is_global() {
+            true => *bucket == BucketId::GLOBAL,
+            false => table.buckets().contains(*bucket),
+        };
+        let first = if table.is_global() { BucketId::GLOBAL } else { table.buckets().first() };
+        let has_any =
+            |buckets: &BTreeSet<BucketId>| buckets.range(first..).next().is_some_and(is_own);
+        let has_share = match table.is_global() {
+            true => self.ledger.owns(BucketId::GLOBAL),
+            false => self.ledger.owned_count(table.buckets()) > 0,
+        };
+        if !has_share && !has_any(self.ledger.frozen()) {
+            return None;
+        }
+        let History { start, is_disabled, arrivals, .. } = &self.history;
+        let (Some(start), Some(storage_id)) = (*start, self.store.storage_id(table.id)) else {
+            let limit = if *is_disabled { HistoryLimit::Retention } else { HistoryLimit::Start };
+            return Some(HistoryStart::never(limit));
+        };
+        if table.is_cold() {
+            return Some(HistoryStart::never(HistoryLimit::Cold));
+        }
+        let evicted = self.store.old_versions.complete_from(storage_id);
+        let arrival = arrivals.iter().rev().find(|(_, buckets)| has_any(buckets));
+        let moved = arrival.map_or(Timestamp(0), |(stamp, _)| *stamp);
+        let others = [(evicted, HistoryLimit::Memory), (moved, HistoryLimit::Move)];
+        let others = others.into_iter().map(|(stamp, limit)| HistoryStart { stamp, limit });
+        Some(others.fold(start, HistoryStart::max))
+    }
+
+    /// Adds the late commits up to the committed entry at `index` to the log of old versions.
+    #[inline]
+    pub(super) fn log_late_commits(&mut self, index: LogIndex) {
+        let is_committed = |commit: &mut LateCommit| commit.index <= index;
+        while let Some(commit) = self.history.late_commits.pop_front_if(is_committed) {
+            let LateCommit { period, prepared, .. } = commit;
+            let store = &mut self.store;
+            let mut append = |table, record: VersionRecord<'_>| {
+                if let Some(storage_id) = store.storage_id(table).filter(|_| !store.is_cold(table))
+                {
+                    store.old_versions.append(storage_id, &record);
+                }
+            };
+            for write in &prepared.writes {
+                let (kind, period) = (RecordKind::LateWrite, period.clone());
+                let (bucket, key, row) = (write.bucket, &write.key[..], write.row.as_deref());
+                append(write.table, VersionRecord { kind, period, bucket, key, row });
+            }
+            for table in &prepared.intents {
+                let (kind, period, bucket) = (RecordKind::Gap, period.clone(), BucketId::GLOBAL);
+                append(*table, VersionRecord { kind, period, bucket, key: &[], row: None });
+            }
+        }
+    }
+
+    /// Logs the late commits that this leader has committed, and returns whether no other one has a
+    /// stamp up to `stamp`.
+    pub(crate) fn settle_late_commits(&mut self, stamp: Timestamp) -> bool {
+        self.log_late_commits(self.group.committed().min(self.speculated));
+        self.history.late_commits.iter().all(|commit| !commit.period.contains(&stamp))
+    }
+}
