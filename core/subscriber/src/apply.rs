@@ -2,7 +2,8 @@
 //!
 //! Consecutive transactions form a *batch*, which commits as one local transaction when no further
 //! input has arrived or it is full. Batches thus grow with the load, and no transaction is split. A
-//! position is confirmed to the publisher only after its batch is durable.
+//! position is confirmed to the publisher only after it is durable, even if no change precedes it,
+//! so that a [slot that is ahead](crate::slot_position) can be detected.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,6 +25,7 @@ use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{ColumnDef, TableDef};
 
 use crate::engine::SubscriberEngine;
+use crate::slot_position;
 use crate::state::Worker;
 use crate::table_copy::within;
 use crate::target_table::Target;
@@ -37,6 +39,8 @@ use crate::worker_session::{
 const BATCH_BYTES: usize = 1 << 20;
 /// The longest time between two reports to the publisher.
 const FEEDBACK_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest time between two commits that only advance the position.
+const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The silence after which the connection is considered lost (PostgreSQL's `wal_receiver_timeout`).
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -64,6 +68,8 @@ struct Applier<'a> {
     unwritten_bytes: usize,
     last_feedback: Mono,
     last_input: Mono,
+    /// The earliest time of the next commit without changes.
+    next_idle_commit: Mono,
 }
 
 /// Applies transactions from the position in `progress` on. Returns `Ok` if a batch has failed and
@@ -72,10 +78,11 @@ pub fn stream(
     engine: &Rc<dyn SubscriberEngine>,
     routine_context: &mut RoutineContext<'_>,
     worker: &Worker,
-    progress: Progress,
+    mut progress: Progress,
 ) -> SqlResult<()> {
-    let def = worker_session::current_definition(routine_context, worker)?;
+    let mut def = worker_session::current_definition(routine_context, worker)?;
     let mut upstream = worker_session::connect(engine, routine_context, worker)?;
+    slot_position::compare(routine_context, worker, &mut upstream, &mut def, &mut progress)?;
     routine_context.wait(upstream.start_copy(&start_command(&def, progress.lsn)))??;
     let now = routine_context.engine.now();
     let mut applier = Applier {
@@ -94,6 +101,7 @@ pub fn stream(
         unwritten_bytes: 0,
         last_feedback: now,
         last_input: now,
+        next_idle_commit: now,
     };
     let error = loop {
         if let Err(error) = applier.step(routine_context) {
@@ -138,8 +146,11 @@ impl Applier<'_> {
             self.send_feedback(routine_context, now >= self.last_input + FEEDBACK_INTERVAL)?;
         }
         if event.is_none() {
-            event = routine_context
-                .wait(self.upstream.copy_event_before(self.last_feedback + FEEDBACK_INTERVAL))??;
+            let mut deadline = self.last_feedback + FEEDBACK_INTERVAL;
+            if !self.is_in_transaction && self.received_lsn > self.confirmed_lsn {
+                deadline = deadline.min(self.next_idle_commit);
+            }
+            event = routine_context.wait(self.upstream.copy_event_before(deadline))??;
         }
         let now = routine_context.engine.now();
         let lost = |message: &str| Err(SqlError::new(SqlState::ConnectionFailure, message));
@@ -347,7 +358,8 @@ impl Applier<'_> {
             .try_for_each(|(_, target)| target.flush(routine_context))
     }
 
-    /// Commits the batch, and confirms everything that has been received.
+    /// Commits the batch, and confirms everything that has been received. A batch without changes
+    /// for the subscribed tables may have to wait for [`IDLE_COMMIT_INTERVAL`].
     fn commit(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
         if self.received_lsn == self.confirmed_lsn && self.batch_bytes == 0 {
             return Ok(());
@@ -358,9 +370,18 @@ impl Applier<'_> {
             ensure_transaction(routine_context);
             worker_session::report(routine_context, &self.def, WorkerReport::Skipped)?;
         }
-        if routine_context.context.transaction.is_some() {
-            self.progress.lsn = self.received_lsn;
-            self.progress.commit(routine_context)?;
+        let has_changes = routine_context.context.transaction.is_some();
+        if !has_changes {
+            let now = routine_context.engine.now();
+            self.batch_bytes = 0;
+            if now < self.next_idle_commit {
+                return Ok(());
+            }
+            self.next_idle_commit = now + IDLE_COMMIT_INTERVAL;
+        }
+        self.progress.lsn = self.received_lsn;
+        self.progress.commit(routine_context)?;
+        if has_changes {
             self.worker.activity.borrow_mut().last_error = None;
         }
         if has_skipped {

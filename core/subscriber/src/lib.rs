@@ -17,6 +17,7 @@
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
 //! | `copy_snapshot` | the snapshot and the lock under which a table is copied |
+//! | `slot_position` | the check that the slot still has all changes that the tables lack |
 //! | [`cluster_source`] | the requests of a subscription to a whole Basalt cluster |
 //! | `target_table` | the statements that apply changes to one table |
 //! | `engine`, `state` | the services of the instance, and the workers that it runs |
@@ -24,7 +25,7 @@
 //! # Invariants
 //!
 //! - Applied changes commit together with the position from which to resume.
-//! - A position is confirmed to the publisher only after it is durable.
+//! - A position is confirmed to the publisher only after the progress row durably has it.
 //!
 //! # Boundaries
 //!
@@ -36,6 +37,7 @@ pub mod cluster_source;
 mod connection_options;
 mod copy_snapshot;
 mod engine;
+mod slot_position;
 mod state;
 pub mod subscription_statement;
 pub mod supervisor;

@@ -36,6 +36,10 @@ pub struct Progress {
     pub epoch: i64,
     /// The publisher's position before which all transactions have been applied.
     pub lsn: u64,
+    /// Whether no worker has confirmed a position beyond `lsn`. Those of release 0.3 did so while
+    /// there were no changes to apply. The row stores this as its epoch in `copied_rows`, so the
+    /// claim of such a worker clears it.
+    pub covers_confirmations: bool,
     /// The table of an unfinished copy of release 0.2, and the rows that this has committed.
     pub partial_copy: Option<(TableId, u64)>,
 }
@@ -188,8 +192,10 @@ impl Progress {
         let table = catalog(routine_context)?.by_id(def.progress).map(|table| quoted_name(table));
         let table = table.ok_or_else(superseded)?;
         let sql = format!(
-            "INSERT INTO {table} AS p VALUES (0, 1, 0, 0, 0) ON CONFLICT (id) \
-             DO UPDATE SET epoch = p.epoch + 1 RETURNING epoch, lsn, copied_table, copied_rows"
+            "INSERT INTO {table} AS p VALUES (0, 1, 0, 0, 1) ON CONFLICT (id) \
+             DO UPDATE SET epoch = p.epoch + 1, copied_rows = p.copied_rows \
+                 + CASE WHEN p.copied_table = 0 AND p.copied_rows = p.epoch THEN 1 ELSE 0 END \
+             RETURNING epoch, lsn, copied_table, copied_rows"
         );
         let rows = query(routine_context, &sql)?;
         let Some(&[Datum::Int8(epoch), Datum::Int8(lsn), Datum::Int8(copied), Datum::Int8(count)]) =
@@ -200,7 +206,8 @@ impl Progress {
         let engine = routine_context.engine;
         routine_context.wait(engine.sync_with_ring(engine.leader_wait_deadline()))??;
         let partial_copy = (copied != 0).then_some((TableId(copied as u32), count.cast_unsigned()));
-        Ok(Progress { table, epoch, lsn: lsn.cast_unsigned(), partial_copy })
+        let covers_confirmations = copied == 0 && count == epoch;
+        Ok(Progress { table, epoch, lsn: lsn.cast_unsigned(), covers_confirmations, partial_copy })
     }
 
     /// Stores the row in the current transaction, commits that, and waits until it is durable.
@@ -213,7 +220,8 @@ impl Progress {
             "UPDATE {} SET lsn = $1, copied_table = $2, copied_rows = $3 WHERE id = 0 AND epoch = $4",
             self.table
         );
-        let (copied, count) = self.partial_copy.unwrap_or_default();
+        let mark = if self.covers_confirmations { self.epoch.cast_unsigned() } else { 0 };
+        let (copied, count) = self.partial_copy.unwrap_or((TableId(0), mark));
         let values = [self.lsn.cast_signed(), copied.0.into(), count.cast_signed(), self.epoch];
         let update = routine_context.prepare(&sql, &[SqlType::Int8; 4])?;
         if routine_context.execute(&update, &values.map(Datum::Int8), &mut NullSink)? != 1 {
