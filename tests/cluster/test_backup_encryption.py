@@ -117,7 +117,7 @@ def test_continuous_backup_is_encrypted_and_an_interrupted_copy_starts_over(tmp_
         assert target.live().value("SELECT text FROM note WHERE id = -1") == SECRET
 
 
-def test_truncated_backup_is_replaced_and_never_by_an_unencrypted_one(tmp_path):
+def test_damaged_backup_is_replaced_and_never_by_an_unencrypted_one(tmp_path):
     recipient, location = new_key(tmp_path / "key"), tmp_path / "backups"
     with empty_cluster() as source:
         backup = ["backup", "--to", location, "--incremental", *sockets(source)]
@@ -125,8 +125,8 @@ def test_truncated_backup_is_replaced_and_never_by_an_unencrypted_one(tmp_path):
         basalt(*backup, "--recipient", recipient)
         last = max(location.glob("*/data-*"))
         intact = last.read_bytes()
-        for length in (0, -1):
-            last.write_bytes(intact[:length])
+        for damaged in (b"", intact[:-1], intact[:-1] + bytes([intact[-1] ^ 1])):
+            last.write_bytes(damaged)
             with pytest.raises(RuntimeError, match="is encrypted for"):
                 basalt(*backup)
             assert "damaged" in basalt("backup", "list", "--from", location)

@@ -3,8 +3,7 @@
 //! ```text
 //!   age-encryption.org/v1
 //!   -> X25519 …            the random key of this file, wrapped for one recipient
-//!   -> basalt-summary      the summary, which other programs ignore
-//!   -> basalt-length …     the length of the payload, which reveals a truncation without a key
+//!   -> basalt-summary …    the payload's hash and the summary, which other programs ignore
 //!   --- MAC
 //!   the payload: a nonce, and the object in encrypted chunks
 //! ```
@@ -17,7 +16,7 @@
     reason = "the library prefers a newer kind of key to the X25519 keys of users"
 )]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::path::PathBuf;
@@ -25,6 +24,7 @@ use std::path::PathBuf;
 use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient, x25519};
 use age_core::format::{FileKey, Stanza};
+use age_core::primitives::hkdf;
 use anyhow::{Context, Result, ensure};
 use basalt_core::backup::environment::{Cipher, Decrypted};
 use basalt_core::base::wire_struct;
@@ -34,11 +34,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use bech32::{Bech32, Hrp};
 use bytes::Bytes;
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use x25519_dalek::{PublicKey, StaticSecret};
 
 const SUMMARY_TAG: &str = "basalt-summary";
-const LENGTH_TAG: &str = "basalt-length";
+/// The length of a SHA-256 hash or MAC in Base64.
+const HASH_CHARS: usize = 43;
 /// The size of the payload's nonce, of one of its chunks, and of the tag that authenticates that.
 const NONCE_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -70,11 +72,11 @@ pub struct ObjectKeys {
 
 wire_struct!(ObjectKeys { names, recipients, file_key });
 
-/// The stanzas that every reader of a file can use. The library adds them as those of a recipient.
-struct PublicStanzas<'a> {
+/// The stanza that every reader of a file can use. The library adds it as that of a recipient.
+struct SummaryStanza<'a> {
     summary: &'a [u8],
-    /// The size of the encrypted chunks.
-    length: usize,
+    /// The key of the header's MAC, once the library has chosen the file's key.
+    mac_key: Cell<[u8; 32]>,
 }
 
 /// An identity that matches nothing, and keeps the stanzas of the header that it is tried on.
@@ -162,7 +164,7 @@ impl Cipher for Keys {
     fn encrypt(&self, object: &[u8], summary: &[u8]) -> Bytes {
         assert!(!object.is_empty(), "an object has a header");
         let length = object.len() + object.len().div_ceil(CHUNK_BYTES) * TAG_BYTES;
-        let public = PublicStanzas { summary, length };
+        let public = SummaryStanza { summary, mac_key: Cell::default() };
         let recipients = self.recipients.iter().map(|key| key as &dyn Recipient);
         let encryptor = Encryptor::with_recipients(recipients.chain([&public as &dyn Recipient]));
         let encryptor = encryptor.expect("X25519 recipients can be combined");
@@ -171,24 +173,24 @@ impl Cipher for Keys {
             writer.write_all(object)?;
             writer.finish()
         };
-        write().expect("a vector has no size limit").into()
+        let mut file = write().expect("a vector has no size limit");
+        if !summary.is_empty() {
+            let header_bytes = file.len() - length - NONCE_BYTES;
+            let (header, payload) = file.split_at_mut(header_bytes);
+            record_hash(header, &payload_hash(payload), &public.mac_key.get());
+        }
+        file.into()
     }
 
     fn decrypt(&self, file: &[u8]) -> Option<Decrypted> {
         let (stanzas, chunks) = read_header(file)?;
         let Some(key) = self.file_key.clone().or_else(|| self.unwrap_file_key(&stanzas)) else {
-            let find = |tag: &str| stanzas.iter().find(|stanza| stanza.tag == tag);
-            // Without this check, a command that has no key would continue a truncated backup.
-            let is_whole = match (find(LENGTH_TAG), find(SUMMARY_TAG)) {
-                (Some(length), _) => length.args == [chunks.len().to_string()],
-                // The summary in a backup of release 0.2 or 0.3 has a hash of the payload instead.
-                (None, summary) => summary.and_then(|of| of.args.first()).is_none_or(|hash| {
-                    let payload = &file[file.len() - chunks.len() - NONCE_BYTES..];
-                    *hash == BASE64.encode(Sha256::digest(payload))
-                }),
-            };
-            let summary = find(SUMMARY_TAG).map(|stanza| stanza.body.clone()).unwrap_or_default();
-            return is_whole.then(|| Decrypted::Summary(summary.into()));
+            let summary = stanzas.into_iter().find(|stanza| stanza.tag == SUMMARY_TAG);
+            let (hashes, body) = summary.map(|found| (found.args, found.body)).unwrap_or_default();
+            // Without this check, a command that has no key would continue a damaged backup.
+            let payload = &file[file.len() - chunks.len() - NONCE_BYTES..];
+            let is_intact = hashes.first().is_none_or(|hash| *hash == payload_hash(payload));
+            return is_intact.then(|| Decrypted::Summary(body.into()));
         };
         let identities = [&KnownKey(&key) as &dyn Identity];
         let mut reader =
@@ -199,12 +201,13 @@ impl Cipher for Keys {
     }
 }
 
-impl Recipient for PublicStanzas<'_> {
-    fn wrap_file_key(&self, _: &FileKey) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
-        let (body, args) = (self.summary.to_vec(), vec![self.length.to_string()]);
-        let summary = Stanza { tag: SUMMARY_TAG.to_owned(), args: Vec::new(), body };
-        let length = Stanza { tag: LENGTH_TAG.to_owned(), args, body: Vec::new() };
-        Ok((vec![summary, length], HashSet::new()))
+impl Recipient for SummaryStanza<'_> {
+    fn wrap_file_key(&self, key: &FileKey) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
+        self.mac_key.set(hkdf(&[], b"header", key.expose_secret()));
+        // The argument reserves the room for the hash.
+        let args = Vec::from_iter((!self.summary.is_empty()).then(|| "A".repeat(HASH_CHARS)));
+        let stanza = Stanza { tag: SUMMARY_TAG.to_owned(), args, body: self.summary.to_vec() };
+        Ok((vec![stanza], HashSet::new()))
     }
 }
 
@@ -220,6 +223,25 @@ impl Identity for KnownKey<'_> {
     fn unwrap_stanza(&self, _: &Stanza) -> Option<Result<FileKey, DecryptError>> {
         Some(Ok(FileKey::new(Box::new(self.0.try_into().ok()?))))
     }
+}
+
+fn payload_hash(payload: &[u8]) -> String {
+    BASE64.encode(Sha256::digest(payload))
+}
+
+/// Writes `hash` into the summary stanza of `header`, and computes the header's MAC again. The
+/// library writes the header before it has encrypted the payload, so it cannot do that itself.
+fn record_hash(header: &mut [u8], hash: &str, mac_key: &[u8; 32]) {
+    let line = format!("\n-> {SUMMARY_TAG} ");
+    let found = header.windows(line.len()).position(|window| window == line.as_bytes());
+    let at = found.expect("the header has a summary") + line.len();
+    header[at..at + HASH_CHARS].copy_from_slice(hash.as_bytes());
+    // The header ends with "---", a space, the MAC of everything before that space, and a newline.
+    let (signed, end) = header.split_at_mut(header.len() - HASH_CHARS - 2);
+    assert!(signed.ends_with(b"\n---"), "the header ends with its MAC");
+    let mac = Hmac::<Sha256>::new_from_slice(mac_key).expect("HMAC takes a key of any length");
+    let mac = BASE64.encode(mac.chain_update(&*signed).finalize().into_bytes());
+    end[1..=HASH_CHARS].copy_from_slice(mac.as_bytes());
 }
 
 /// Returns the stanzas of `file` and its encrypted chunks, or `None` if its header is malformed.
@@ -300,6 +322,16 @@ mod tests {
         }
         let long = keys.encrypt(&vec![7; 2 * CHUNK_BYTES], b"");
         assert!(!is_accepted(&long[..long.len() - CHUNK_BYTES - TAG_BYTES]));
+    }
+
+    #[test]
+    fn changed_payload_yields_no_summary() {
+        let (file, other) = (keys().encrypt(b"object", b"summary"), keys());
+        for at in file.len() - NONCE_BYTES - b"object".len() - TAG_BYTES..file.len() {
+            let mut changed = file.to_vec();
+            changed[at] ^= 1;
+            assert_eq!(other.decrypt(&changed), None, "byte {at}");
+        }
     }
 
     #[test]
