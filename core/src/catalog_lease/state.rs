@@ -18,6 +18,9 @@ pub struct CatalogLease {
     pub(super) next_request: Mono,
     /// The tasks that wait for a valid lease, oldest first. Dropping a resolver wakes its task.
     pub(super) waiters: VecDeque<Resolver<()>>,
+    /// Whether a revocation of this instance's sessions has remained unconfirmed, and no later one
+    /// has reached all instances.
+    pub has_unconfirmed_revocation: bool,
     pub(super) ring_grants: TermScoped<Grants>,
     pub(super) shard_grants: TermScoped<Grants>,
 }

@@ -17,12 +17,17 @@ use crate::catalog_lease;
 use crate::catalog_lease::message::{FenceRequest, SINCE};
 use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::{broadcast, client};
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// A replica set that is listed as down gets the leader wait timeout divided by this number.
 const DOWN_TIMEOUT_DIVISOR: u32 = 4;
+
+/// The kinds of objects whose `DROP` commits only if all replica sets that could use them take part,
+/// or is no revocation.
+const SELF_CONFIRMING_KINDS: &[&str] =
+    &["TABLE", "INDEX", "TRIGGER", "EVENT TRIGGER", "PUBLICATION", "SUBSCRIPTION"];
 
 /// A committed revocation.
 pub struct Revocation<'a> {
@@ -39,6 +44,31 @@ pub struct Revocation<'a> {
 /// `08007` if a replica set has no quorum within reach, or `interrupt` is raised. The change stays
 /// committed.
 pub async fn confirm(
+    instance: &InstanceHandle,
+    revocation: Revocation<'_>,
+    deadline: Mono,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let is_for_all = revocation.groups.is_none();
+    let outcome = outwait_leases(instance, revocation, deadline, interrupt).await;
+    if is_for_all || outcome.is_err() {
+        instance.borrow_mut().catalog_lease.has_unconfirmed_revocation = outcome.is_err();
+    }
+    outcome
+}
+
+/// Returns whether a statement with the command `tag` that has found nothing to change may be
+/// repeating an unconfirmed `DROP`. While all instances are online, it thus needs no broadcast.
+pub fn may_repeat_drop(state: &State, tag: &str) -> bool {
+    let is_absent =
+        |member: &Instance| member.is_member() && member.current.state != InstanceState::Online;
+    let ring = state.replicas.ring.as_ref();
+    tag.strip_prefix("DROP ").is_some_and(|kind| !SELF_CONFIRMING_KINDS.contains(&kind))
+        && (state.catalog_lease.has_unconfirmed_revocation
+            || ring.is_some_and(|ring| ring.state.instances.values().any(is_absent)))
+}
+
+async fn outwait_leases(
     instance: &InstanceHandle,
     revocation: Revocation<'_>,
     deadline: Mono,

@@ -124,6 +124,19 @@ pub(super) async fn apply_and_commit(
     }
 }
 
+fn may_repeat_drop(instance: &InstanceHandle, call: &Call<'_>) -> bool {
+    let Plan::Ddl(Ddl { tag, .. }, _) = &call.prepared.plan else { return false };
+    revocation::may_repeat_drop(&instance.borrow(), tag)
+}
+
+/// Waits until no instance can act on a catalog that is older than the local one.
+async fn confirm_earlier_changes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    let index = instance.borrow().replicas.seen_ring_index();
+    let deadline = commit::propagation_deadline(instance);
+    revocation::confirm(instance, Revocation { index, groups: None }, deadline, call.interrupt)
+        .await
+}
+
 /// Applies the statement of `call` to the draft of `transaction`, and returns its notices.
 pub(super) async fn apply(
     instance: &InstanceHandle,
@@ -134,6 +147,9 @@ pub(super) async fn apply(
     if let Plan::Ddl(Ddl { request: None, populate, .. }, _) = &call.prepared.plan {
         if let Some((view, version)) = populate.as_ref().and_then(|filling| filling.refreshed) {
             lock_for_refresh(owners, call.context, view, version).await?;
+        }
+        if may_repeat_drop(instance, call) {
+            Box::pin(confirm_earlier_changes(instance, call)).await?;
         }
         return Ok(Vec::new());
     }
@@ -146,11 +162,11 @@ pub(super) async fn apply(
         let resolution = match resolved {
             Ok(resolution) if resolution.effect.is_some() => resolution,
             // The statement may be repeating a change that has remained unconfirmed.
-            Ok(resolution) if is_current && resolution.revokes_access() => {
-                let index = instance.borrow().replicas.seen_ring_index();
-                let (earlier, deadline) =
-                    (Revocation { index, groups: None }, commit::propagation_deadline(instance));
-                Box::pin(revocation::confirm(instance, earlier, deadline, call.interrupt)).await?;
+            Ok(resolution)
+                if is_current
+                    && (resolution.revokes_access() || may_repeat_drop(instance, call)) =>
+            {
+                Box::pin(confirm_earlier_changes(instance, call)).await?;
                 return Ok(resolution.notices);
             }
             other if is_current => return other.map(|resolution| resolution.notices),

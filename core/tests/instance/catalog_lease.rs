@@ -167,6 +167,32 @@ fn revocation_names_a_replica_set_that_it_cannot_reach() {
 }
 
 #[test]
+fn repeated_drop_succeeds_only_once_the_first_is_confirmed() {
+    const OTHER: ConnId = ConnId(3);
+    let (mut world, last) = cluster(3, 1);
+    expect(&mut world, 0, ADMIN, "create view v as select 1; create schema s", "CREATE SCHEMA");
+    let drops = ["drop function if exists f", "drop view if exists v", "drop schema if exists s"];
+    world.connect(1, OTHER);
+    cut_off(&mut world, &[last]);
+    for drop in drops {
+        for (at, conn) in [(0, ADMIN), (0, ADMIN), (1, OTHER)] {
+            expect(&mut world, at, conn, drop, UNCONFIRMED);
+        }
+    }
+    expect(&mut world, 0, ADMIN, "drop table if exists missing", "DROP TABLE");
+
+    cut_off(&mut world, &[]);
+    world.run(Duration::from_secs(3));
+    for drop in drops {
+        expect(&mut world, 0, ADMIN, drop, "does not exist, skipping");
+        assert!(!world.received(0, ADMIN, "ERROR"), "{:?}", world.response(0, ADMIN));
+    }
+    let before = world.rpc_messages;
+    expect(&mut world, 0, ADMIN, drops[0], "DROP FUNCTION");
+    assert_eq!(world.rpc_messages, before);
+}
+
+#[test]
 fn later_leader_without_the_ring_finds_the_fence_in_its_log() {
     let (mut world, last) = cluster(3, 3);
     let group = world.state(last, |s| s.replicas.own_group());
