@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import pathlib
+import re
 import signal
 import socket
 import ssl
@@ -246,6 +247,22 @@ def test_default_is_open_on_loopback_but_not_to_other_sites():
         (node,) = cluster.nodes
         assert get(node, "/api/v1/cluster").status == 200
         assert get(node, "/api/v1/cluster", headers={"Host": "example.com"}).status == 401
+
+
+def test_instance_without_a_lease_reports_only_its_leadership():
+    cluster = Cluster(2)
+    for node in cluster.nodes:
+        node.flags = ["--http-auth", "password"]
+    with cluster:
+        survivor, login = cluster.nodes[0], (USER, PASSWORD)
+        survivor.admin(f"GRANT pg_monitor TO {USER};\n")
+        wait_until(lambda: "2/2" in cluster.command("status"))
+        cluster.nodes[1].kill()
+        wait_until(lambda: get(survivor, "/api/v1/cluster", login).status == 503)
+        response = get(survivor, "/metrics", login)
+        samples = [line for line in response.text.splitlines() if line[0] != "#"]
+        assert response.status == 200 and len(samples) == 2
+        assert all(re.fullmatch(r"basalt_raft_is_leader\{.*\} 0", line) for line in samples)
 
 
 def wait_until(condition):

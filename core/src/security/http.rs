@@ -2,10 +2,15 @@
 //!
 //! The host sends an [`access_request`] like a request for a plugin's route, and serves the page if
 //! the response has the status [`GRANTED`]. Otherwise it passes the response on to the client.
+//!
+//! An instance without a [catalog lease](crate::catalog_lease) cannot tell whether a password is
+//! still valid. It checks none, and answers a request for the metrics with only its leadership,
+//! which the open health check reveals too. Alerts can then tell an outage from a failed machine.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{READ_ALL_STATS, User};
+use basalt_cluster::admin::metrics::render_leadership;
 use basalt_plugin_abi::network::Transport;
 use basalt_plugin_abi::protocol::{HttpRequest, HttpResponse};
 use basalt_session::audit::{LoginAttempt, LoginChannel};
@@ -19,6 +24,8 @@ pub const GRANTED: u16 = 204;
 pub(crate) const TARGET: &str = "/";
 /// The header that an access request has if its client uses TLS.
 const TLS_HEADER: &str = "tls";
+/// The header that the host adds to an access request if its client asks for the metrics.
+pub const METRICS_HEADER: &str = "metrics";
 
 /// Returns the request that checks `credentials`, in the form `user:password`, of the client at the
 /// address `peer`. It has none of the client's headers.
@@ -43,8 +50,8 @@ pub(crate) async fn check_access(instance: &InstanceHandle, request: &HttpReques
     let Some((user, password)) = credentials else { return challenge() };
     let client = Some(request.peer.as_str());
     let attempt = LoginAttempt { channel: LoginChannel::Http, user, client, session: None };
-    let is_encrypted = request.headers.iter().any(|(name, _)| name == TLS_HEADER);
-    let transport = if is_encrypted { Transport::Tls } else { Transport::Plaintext };
+    let has_header = |wanted: &str| request.headers.iter().any(|(name, _)| name == wanted);
+    let transport = if has_header(TLS_HEADER) { Transport::Tls } else { Transport::Plaintext };
     let login = passwords::log_in(instance, &attempt, &transport, password, may_monitor);
     let Err(error) = login.await else {
         return HttpResponse::text(GRANTED, "");
@@ -52,6 +59,11 @@ pub(crate) async fn check_access(instance: &InstanceHandle, request: &HttpReques
     let status = match error.state {
         SqlState::InvalidPassword => return challenge(),
         SqlState::InvalidAuthorizationSpecification | SqlState::InsufficientPrivilege => 403,
+        SqlState::CannotConnectNow if has_header(METRICS_HEADER) => {
+            let state = instance.borrow();
+            let groups = state.replicas.groups().map(|group| (group.id(), group.is_leader()));
+            return HttpResponse::text(200, render_leadership(groups));
+        }
         _ => 503,
     };
     let hint = error.fields.hint.as_ref().map(|hint| format!("{hint}\n")).unwrap_or_default();

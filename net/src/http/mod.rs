@@ -22,7 +22,7 @@ use std::time::Duration;
 use basalt_core::plugin::RESERVED_PATHS;
 use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
 use basalt_core::runtime::{Inspect, Mono};
-use basalt_core::security::http::{GRANTED, access_request};
+use basalt_core::security::http::{GRANTED, METRICS_HEADER, access_request};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -188,7 +188,11 @@ async fn respond<P: Platform, M>(
         Decision::Check(credentials) => credentials,
     };
     let (reply, verdict) = oneshot::channel();
-    let message = encode(&access_request(credentials, request.peer.clone(), is_encrypted)).into();
+    let mut check = access_request(credentials, request.peer.clone(), is_encrypted);
+    if access::path(&request) == "/metrics" {
+        check.headers.push((METRICS_HEADER.to_owned(), String::new()));
+    }
+    let message = encode(&check).into();
     inbox.push(ReactorInput::HttpAccess { message, reply });
     match verdict.await.ok().and_then(|message| decode::<HttpResponse>(&message)) {
         Some(verdict) if verdict.status == GRANTED => route(platform, inbox, request).await,

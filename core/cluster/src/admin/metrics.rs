@@ -490,6 +490,19 @@ pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram
 /// `T`.
 type LabeledMetric<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
+const IS_LEADER: &str = "raft_is_leader";
+const IS_LEADER_HELP: &str = "1 if this replica is the leader, otherwise 0.";
+
+/// Renders only the metric that tells whether this instance leads each of its Raft `groups`.
+pub fn render_leadership(groups: impl Iterator<Item = (GroupId, bool)>) -> String {
+    let mut out = String::new();
+    header(&mut out, IS_LEADER, IS_LEADER_HELP, "gauge");
+    for (id, is_leader) in groups {
+        sample(&mut out, IS_LEADER, &label("group", &id.to_string()), u64::from(is_leader));
+    }
+    out
+}
+
 fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
     let columns: [LabeledMetric<GroupMetrics>; 6] = [
         ("gauge", "raft_term", "Current Raft term.", |g| g.term),
@@ -497,9 +510,7 @@ fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
             g.committed_index
         }),
         ("gauge", "raft_applied_index", "Highest applied log index.", |g| g.applied_index),
-        ("gauge", "raft_is_leader", "1 if this replica is the leader, otherwise 0.", |g| {
-            u64::from(g.is_leader)
-        }),
+        ("gauge", IS_LEADER, IS_LEADER_HELP, |g| u64::from(g.is_leader)),
         ("gauge", "raft_is_degraded", "1 if this leader depends on a witness to commit.", |g| {
             u64::from(g.is_degraded)
         }),
