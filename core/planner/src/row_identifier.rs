@@ -3,11 +3,14 @@
 //! in place of long identifiers.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr, ROW_IDENTIFIER, function};
 use basalt_plan::Logical;
 use basalt_plan::logical::SortKey;
 use basalt_plan::window::{WindowCall, WindowKind};
 use basalt_types::{Datum, SqlType};
+
+use crate::bind::SUBQUERY_PARAM;
 
 /// The offsets of handles. The identifier of a row has an offset of at most `0x8000`, and
 /// PostgreSQL gives the highest offsets special meanings.
@@ -94,16 +97,31 @@ pub(crate) fn orders_identifiers(plan: &mut Logical) -> bool {
 }
 
 fn compares_identifiers(expr: &Expr) -> bool {
-    let is_of_row = |operand: &Expr| match operand {
-        Expr::Call { function, .. } => **function == *ROW_IDENTIFIER,
-        _ => matches!(operand, Expr::Column { ty: SqlType::Tid, .. }),
-    };
     match expr {
-        Expr::Compare { op: CompareOp::Eq | CompareOp::Ne, .. } => false,
-        Expr::Compare { left, right, .. } => is_of_row(left) && is_of_row(right),
+        Expr::Compare { op: CompareOp::Eq | CompareOp::Ne, .. }
+        | Expr::AnyArray { op: OperatorAction::Compare(CompareOp::Eq | CompareOp::Ne), .. } => {
+            false
+        }
+        Expr::Compare { left, right, .. } | Expr::AnyArray { left, array: right, .. } => {
+            is_of_row(left) && is_of_row(right)
+        }
         Expr::Greatest { args, .. } | Expr::Least { args, .. } => args.iter().all(is_of_row),
         _ => false,
     }
+}
+
+/// Returns whether `operand` has the identifiers of rows that the statement reads, in a subquery
+/// too. A constant or a parameter of the statement does not.
+fn is_of_row(operand: &Expr) -> bool {
+    let mut reads_rows = false;
+    operand.walk(&mut |part| {
+        reads_rows |= match part {
+            Expr::Column { .. } => true,
+            Expr::Param { index, .. } => *index >= SUBQUERY_PARAM,
+            _ => false,
+        }
+    });
+    reads_rows && matches!(operand.ty(), SqlType::Tid | SqlType::TidArray)
 }
 
 /// Returns the `0A000` error for a statement that orders the identifiers of the table `name`.
