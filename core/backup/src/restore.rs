@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_cluster::feed_position::Position;
+use basalt_types::lsn;
 use bytes::Bytes;
 
 use crate::archive::{self, Backup, BatchNumber, OBJECTS_PER_STEP, RestorePlan, format_stamp};
@@ -326,7 +328,11 @@ fn check_clock(backup: &Backup, all: &[Backup], until: Timestamp) -> SqlResult<(
     let last = format_stamp(*last);
     Err(refused(message)
         .with_detail(format!("The commits from {first} to {last} have no usable times."))
-        .with_hint("Choose a time outside that period, a position, or the end of a backup."))
+        .with_hint(format!(
+            "To restore the state from when the cluster's own clock showed that time, use --lsn {} \
+             instead. That state is earlier by the error of the clock.",
+            lsn::format(Position::after_group(until).0)
+        )))
 }
 
 /// Returns the backup that `options` select. A damaged backup is not passed over, because the user

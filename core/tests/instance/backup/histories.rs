@@ -114,8 +114,13 @@ fn restore_refuses_a_time_at_which_the_clock_of_an_earlier_process_was_ahead() {
         let mut target = Cluster::empty(1, 60);
         let error = target.restore(&mut store, Some(true_time)).unwrap_err();
         assert!(error.message.contains("clock had been wrong"), "{error}");
+        let hint = error.fields.hint.clone().unwrap();
+        let position = hint.split("--lsn ").nth(1).unwrap().split(' ').next().unwrap();
+        let position = basalt_types::lsn::parse(position).unwrap();
+        let until = basalt_cluster::feed_position::Position(position).confirmed_stamp();
+        assert_eq!(until.micros(), true_time.micros());
         let options =
-            restore::Options { until: Some(true_time), is_position: true, ..Default::default() };
+            restore::Options { until: Some(until), is_position: true, ..Default::default() };
         run_blocking(restore(&mut target, &mut store, &options)).unwrap();
         assert_eq!(target.sql("select count(*) from t"), "0");
     }
