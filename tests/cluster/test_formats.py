@@ -5,6 +5,7 @@ All must give the answers that the recording server gave. The cluster of release
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import pathlib
@@ -341,6 +342,23 @@ def test_crashed_cluster_of_release_0_1_is_migrated(tmp_path):
     basalt(*migrate)
     assert contents(tmp_path) == before
     check_restore(location, expected)
+
+
+def test_migration_needs_no_write_access_and_no_running_server(tmp_path):
+    unpack_cluster("1", tmp_path)
+    directories = sorted(tmp_path.glob("i?"))
+    migrate = ["migrate", "--to", tmp_path / "migrated", "--data-dir", *directories]
+    with open(directories[0] / ".lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(RuntimeError, match="in use by another process"):
+            basalt(*migrate)
+    run("chmod", "-R", "a-w", *directories)
+    # Without its capabilities, root is subject to permissions too.
+    prefix = ["setpriv", "--bounding-set=-all"] if os.getuid() == 0 else []
+    try:
+        assert "Wrote backup" in run(*prefix, server_binary(), *migrate, directories[0])
+    finally:
+        run("chmod", "-R", "u+w", *directories)
 
 
 def test_migration_refuses_a_part_of_a_cluster_and_other_formats(tmp_path):

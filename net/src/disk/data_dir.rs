@@ -54,6 +54,24 @@ impl DataDir {
         DataDir::lock_within(path, LOCK_TIMEOUT)
     }
 
+    /// Keeps servers out of the directory `path` for as long as the result exists, without needing
+    /// permission to write. Returns `None` for a copy that lacks the lock file.
+    ///
+    /// # Errors
+    /// `InUse` if a server is running in it.
+    pub fn lock_for_reading(path: &Path) -> Result<Option<File>, DataDirError> {
+        let failed = |source| DataDirError::Io { path: path.to_owned(), source };
+        let lock = match File::open(path.join(LOCK)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(failed)?,
+        };
+        match lock.try_lock_shared() {
+            Ok(()) => Ok(Some(lock)),
+            Err(TryLockError::WouldBlock) => Err(DataDirError::InUse(path.to_owned())),
+            Err(TryLockError::Error(source)) => Err(failed(source)),
+        }
+    }
+
     /// Locks the WAL's directory too, if it is separate. If there is no WAL yet, it will be in
     /// `wanted`, which is created if it is missing.
     ///

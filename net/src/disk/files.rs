@@ -24,6 +24,8 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 pub struct Files {
     root: PathBuf,
     open: BTreeMap<FileId, OpenFile>,
+    /// Whether files are opened for writing too.
+    is_writable: bool,
 }
 
 #[derive(Debug)]
@@ -42,7 +44,12 @@ impl OpenFile {
 impl Files {
     /// Creates an executor for operations inside `root`, which must exist.
     pub fn new(root: &Path) -> Files {
-        Files { root: root.to_owned(), open: BTreeMap::new() }
+        Files { root: root.to_owned(), open: BTreeMap::new(), is_writable: true }
+    }
+
+    /// Creates an executor that opens the files inside `root` only for reading.
+    pub fn for_reading(root: &Path) -> Files {
+        Files { is_writable: false, ..Files::new(root) }
     }
 
     /// Executes one disk operation, blocking until it completes.
@@ -117,7 +124,7 @@ impl Files {
             return Err(invalid_request(format!("{id:?} is already open")));
         }
         let mut options = OpenOptions::new();
-        options.read(true).write(true).mode(FILE_MODE);
+        options.read(true).write(self.is_writable).mode(FILE_MODE);
         match mode {
             OpenMode::Existing => {}
             OpenMode::Create => {

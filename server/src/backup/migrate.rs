@@ -16,23 +16,21 @@ use crate::{print_stderr, print_stdout};
 /// Runs `basalt migrate`.
 pub fn run_migrate(arguments: &MigrateArguments) -> Result<ExitCode> {
     let MigrateArguments { data_dir, to, allow_missing } = arguments;
-    let mut locks = Vec::new();
+    let (mut directories, mut locks) = (Vec::new(), Vec::new());
     for path in data_dir {
-        let before = locks.len();
+        let before = directories.len();
         for instance in instance_directories(path) {
-            locks.push(DataDir::lock(&instance)?.with_wal_in(None)?);
+            locks.push(DataDir::lock_for_reading(&instance)?);
+            let (name, mut files) = (instance.display().to_string(), Files::for_reading(&instance));
+            directories.push(Directory { name, execute: move |operation| files.run(&operation) });
         }
-        ensure!(locks.len() > before, "{} is not a data directory", path.display());
+        ensure!(directories.len() > before, "{} is not a data directory", path.display());
     }
-    let open = |lock: &DataDir| {
-        let (name, mut files) = (lock.path().display().to_string(), Files::new(lock.path()));
-        Directory { name, execute: move |operation| files.run(&operation) }
-    };
-    let mut directories: Vec<_> = locks.iter().map(open).collect();
     super::hide_new_files();
     let store = Store::create(to, Keys::new(&[], &[])?)?;
     let Migrated { backup, missing } = migrate(&mut directories, store, *allow_missing)
         .map_err(|OfflineError(problem)| anyhow!(problem))?;
+    drop(locks);
     if !missing.is_empty() {
         let names = missing.join(", ");
         print_stderr(&format!("warning: the backup lacks any commits that only {names} had\n"));
