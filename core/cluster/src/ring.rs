@@ -43,7 +43,8 @@ use crate::topology::{
 use crate::{parameters, tiers};
 
 /// The first format in which the ring leader [checks](crate::governor::check_removal) a removal,
-/// and in which a drain can be canceled.
+/// and in which a drain can be canceled. A log of an earlier format also has the entries that were
+/// rejected for that reason, and its replay must reject them again.
 pub const CHECKED_REMOVAL_FORMAT: FormatVersion = FormatVersion(4);
 
 /// The result of applying a ring entry that was not rejected.
@@ -937,6 +938,7 @@ impl RingState {
         if [parameters::HISTORY_MEMORY_PERCENT, parameters::HISTORY_RETENTION].contains(&key) {
             self.format().check_feature(crate::history::FORMAT, key)?;
         }
+        // The replay of an older log must reject the entries that its release has rejected.
         if key == parameters::HOME_LEADER_SESSIONS {
             self.format().check_feature(FormatVersion(4), key)?;
         }

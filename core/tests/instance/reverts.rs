@@ -169,6 +169,34 @@ fn reverted_replica_does_not_elect_a_leader_that_lacks_its_commits() {
 }
 
 #[test]
+fn revert_is_noticed_when_the_only_peer_that_knows_of_it_returns() {
+    let mut world = three_instances();
+    world.connect(0, A);
+    world.expect(0, A, &[("create table t (id int primary key)", "CREATE TABLE")]);
+    world.run(seconds(1));
+    let old = [1, 2].map(|at| world.nodes[at].disk.clone());
+    world.expect(0, A, &[("insert into t values (1)", "INSERT 0 1")]);
+    world.run(seconds(1));
+    world.push(0, 0, Event::Shutdown);
+    world.run(seconds(20));
+    (0..3).for_each(|at| world.kill(at));
+    // To these two, this is the same as a crash of all three before the insert, which they must
+    // survive without the third.
+    (1..3).for_each(|at| revert(&mut world, at, &old[at - 1]));
+    world.run(seconds(3));
+    world.connect(1, ConnId(2));
+    world.expect(1, ConnId(2), &[("insert into t values (2)", "INSERT 0 1")]);
+
+    world.start(0);
+    world.run(seconds(3));
+    for at in [1, 2] {
+        let reason = &world.nodes[at].stopped;
+        assert!(matches!(reason, Some(StopReason::LostEntries(_))), "{reason:?}");
+    }
+    assert_eq!(world.nodes[0].stopped, None);
+}
+
+#[test]
 fn crashes_and_reverts_of_the_whole_cluster_stop_no_instance() {
     for (sets, factor) in [(3, 1), (1, 3)] {
         let mut world = cluster_of(sets, factor, |_| {});
