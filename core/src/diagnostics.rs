@@ -26,7 +26,7 @@ use crate::state::{InstanceHandle, State};
 use crate::{outbound, wait};
 
 /// The system views in a bundle. `pg_locks` is missing because it has the keys of advisory locks.
-const VIEWS: [&str; 17] = [
+const VIEWS: [&str; 18] = [
     "_pico_bucket",
     "_pico_db_config",
     "_pico_instance",
@@ -43,6 +43,7 @@ const VIEWS: [&str; 17] = [
     "pg_stat_activity",
     "pg_stat_database",
     "pg_stat_progress_rebalance",
+    "pg_stat_progress_rewrite",
     "pg_stat_subscription_stats",
 ];
 /// The only one of those views that shows just the current database.

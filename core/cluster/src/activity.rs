@@ -24,6 +24,7 @@ use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 use crate::expiry_activity::ExpiryActivity;
 use crate::history::TableHistory;
 use crate::replication_activity::ReplicationActivity;
+use crate::rewrite_progress::RewriteProgress;
 use crate::statistics::Statistics;
 
 /// The activity report of one instance, or the merged reports of several.
@@ -57,6 +58,8 @@ pub struct Activity {
     /// The in-doubt transactions, once for each replica set that has prepared them.
     pub in_doubt: Vec<InDoubtTransaction>,
     pub expiry: ExpiryActivity,
+    /// The schema changes that are copying a table while writers continue.
+    pub rewrites: Vec<RewriteProgress>,
     /// The history of the tables of which the reporting leaders have a share.
     pub history: BTreeMap<TableId, TableHistory>,
 }
@@ -240,6 +243,7 @@ pub static EMPTY: Activity = Activity {
     statistics: Statistics::EMPTY,
     in_doubt: Vec::new(),
     expiry: ExpiryActivity::EMPTY,
+    rewrites: Vec::new(),
     history: BTreeMap::new(),
 };
 
@@ -434,6 +438,8 @@ wire_struct!(Activity {
     #[since(4)]
     expiry,
     #[since(5)]
+    rewrites,
+    #[since(5)]
     history,
 });
 wire_struct!(ColdStatistics {
@@ -527,6 +533,7 @@ impl Activity {
         }
         self.loads.extend(other.loads);
         self.migrations.extend(other.migrations);
+        self.rewrites.extend(other.rewrites);
         self.routing.extend(other.routing);
         self.cold.extend(other.cold);
         self.replication.merge(other.replication);

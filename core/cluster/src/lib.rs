@@ -74,6 +74,7 @@ pub mod placement;
 mod redundancy;
 pub mod replication_activity;
 mod replication_factor;
+pub mod rewrite_progress;
 pub mod ring;
 pub mod ring_entry;
 mod slot_entry;

@@ -684,7 +684,7 @@ pub struct DdlOptions {
     /// instances.
     pub wait: Option<WaitApplied>,
     pub timeout: Option<Duration>,
-    /// Whether the statement creates or drops an index `CONCURRENTLY`.
+    /// Whether the statement creates, rebuilds or drops an index `CONCURRENTLY`.
     pub is_concurrent: bool,
 }
 

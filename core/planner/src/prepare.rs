@@ -202,8 +202,7 @@ fn plan_statement(
         }
         Stmt::Session(stmt) => {
             binder.require_for_session(stmt)?;
-            if let Some(change) = DdlBinder(binder).reindex(stmt)? {
-                let plan = Plan::Ddl(change, Default::default());
+            if let Some(plan) = DdlBinder(binder).reindex(stmt)? {
                 return Ok(without_rows(plan, &mut binder.access));
             }
             let mut stmt = stmt.clone();

@@ -22,7 +22,7 @@ use basalt_runtime::WorkKind;
 use basalt_storage::cold::{ColdReader, ColdWait, ScanPlan};
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Access;
-use basalt_storage::{ChangeTracker, Store};
+use basalt_storage::{ChangeTracker, Store, TrackedRows};
 use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
 
@@ -95,7 +95,7 @@ impl RowBatch {
 impl BucketCopy {
     /// Starts copying `buckets`. The copy is valid only in the current leader term of `shard`.
     pub fn begin(shard: &mut ShardReplica, buckets: BTreeSet<BucketId>) -> BucketCopy {
-        let changes = shard.store.track_changes(buckets.clone());
+        let changes = shard.store.track_changes(TrackedRows::Buckets(buckets.clone()));
         let mut copy = BucketCopy { buckets, tables: BTreeMap::new(), changes };
         copy.refresh(shard);
         copy

@@ -21,6 +21,7 @@
 //! | [`txn`] | the clock, log entries, read sets, two-phase commit records and bucket ownership |
 //! | [`sequences`] | allocation of sequence values |
 //! | [`bucket_copy`] | the rows that a migration sends |
+//! | [`table_capture`] | the snapshots and changed keys that an online schema change reads |
 //! | [`bucket_load`] | the sampled accesses to each bucket |
 //! | [`feed`] | the committed changes that replication slots need |
 //! | [`index_build`] | incremental index builds |
@@ -47,6 +48,7 @@ pub mod replica;
 pub mod row_locks;
 pub mod schema_change;
 pub mod sequences;
+pub mod table_capture;
 pub mod table_locks;
 pub mod transactions;
 pub mod txn;

@@ -90,6 +90,7 @@ use itertools::Itertools;
 use crate::reader::Dependency;
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::row_locks::{LockKey, RowLocks};
+use crate::table_capture::TableCapture;
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
@@ -554,6 +555,8 @@ struct DraftView {
     pins_buckets: bool,
     /// The attempt number of the last batch of rewritten rows, by which duplicates are recognized.
     last_fill: u64,
+    /// The committed tables that the transaction copies while others write to them.
+    captures: BTreeMap<TableId, TableCapture>,
 }
 
 impl DraftView {

@@ -3,8 +3,7 @@
 //!
 //! The coordinator reads the rows inside the changing transaction, so it sees that transaction's
 //! own writes and evaluates expressions with its session's settings. Rewritten rows go straight
-//! into private storage on the replica sets that own their new keys. They are sorted in large
-//! batches first, so that the replica sets can merge them into their trees one leaf at a time.
+//! into private storage on the replica sets that own their new keys, through a [`Filler`].
 
 use std::sync::Arc;
 
@@ -17,20 +16,18 @@ use basalt_exec::global_index::IndexTable;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::write::row_sorter::RowSorter;
 use basalt_exec::write::table_rewrite::{SequenceColumn, TableRewrite};
-use basalt_exec::write::write_sorter::WriteSorter;
 use basalt_exec::{CteRows, ExecContext, KeyRange, Memory, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
 use basalt_plan::layout_of;
-use basalt_runtime::memory::MemoryDemand;
 use basalt_session::{Call, SessionContext, Transaction};
-use basalt_shard::TURN_BYTES;
 use basalt_shard::reader::StoreReader;
 use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
 use basalt_types::write_block::{BlockBuilder, WriteBlock};
-use basalt_types::{Datum, RowRef, RowWrite};
+use basalt_types::{Datum, RowRef, SqlType};
 use bytes::Bytes;
 
+use super::filler::Filler;
 use super::message::Installation;
 use super::validation::read_separately;
 use crate::fiber::FiberConfig;
@@ -43,7 +40,6 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
 use crate::txn::locks::table_owners::Owners;
-use crate::txn::remote::fill::fill;
 use crate::wait;
 
 /// Whether other transactions can write to a table while a schema change reads its rows.
@@ -83,18 +79,12 @@ pub async fn run(
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().env.now.wall.since_2000();
-    let mut bucket_rows: Vec<u64> = Vec::new();
+    let mut bucket_rows = BucketRows::default();
     let (is_ordered, mut filler) = (rewrite.depends_on_order(), Filler::new(owners));
     let convert = async |rows: &[Bytes]| {
         let writes = convert_page(owners.instance, call, time, &mut rewrite, rows).await?;
-        for write in writes.iter() {
-            let at = usize::from(write.bucket.0);
-            if at >= bucket_rows.len() {
-                bucket_rows.resize(at + 1, 0);
-            }
-            bucket_rows[at] += 1;
-        }
-        filler.add(writes).await
+        bucket_rows.add(&writes);
+        filler.add(&writes).await
     };
     if is_ordered {
         Box::pin(for_each_page_by_key(owners, call, time, old, access, convert)).await?;
@@ -102,8 +92,7 @@ pub async fn run(
         for_each_page(owners, old, access, convert).await?;
     }
     filler.flush().await?;
-    let usage = BucketUsage::of(bucket_rows.into_iter().filter(|rows| *rows > 0));
-    let warning = skew_warning(old, &spec.table, usage);
+    let warning = bucket_rows.skew_warning(old, &spec.table);
     Ok(Backfilled { sequences: rewrite.sequence_columns, warning })
 }
 
@@ -116,47 +105,9 @@ pub async fn fill_from(
     mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<WriteBlock>,
 ) -> SqlResult<()> {
     let mut filler = Filler::new(owners);
-    let store = async |rows: &[Bytes]| filler.add(convert(rows).await?).await;
+    let store = async |rows: &[Bytes]| filler.add(&convert(rows).await?).await;
     for_each_page(owners, table, access, store).await?;
     filler.flush().await
-}
-
-/// The buffer in which rows for private storage are collected and sorted.
-struct Filler<'a> {
-    owners: Owners<'a>,
-    sorter: WriteSorter,
-    memory: Memory,
-    /// The memory in bytes at which the buffer is flushed.
-    bytes_max: usize,
-}
-
-impl<'a> Filler<'a> {
-    fn new(owners: Owners<'a>) -> Filler<'a> {
-        let state = owners.instance.borrow();
-        // Each batch after the first rebuilds most leaves, so the batches are as large as possible.
-        // Half of the free memory is left for other sessions and for the log.
-        let free = usize::try_from(
-            state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Delete),
-        );
-        let usable = state.env.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
-        let memory = state.env.statement_memory(&state.memory.budgets.instance);
-        Filler { owners, sorter: WriteSorter::default(), memory, bytes_max: usable / 2 }
-    }
-
-    async fn add(&mut self, block: WriteBlock) -> SqlResult<()> {
-        for write in block.iter() {
-            self.sorter.push(&write);
-        }
-        let is_reserved = self.memory.reserve(sorter_memory(block.size())).is_ok();
-        if !is_reserved || self.memory.used() >= self.bytes_max {
-            self.flush().await?;
-        }
-        Ok(())
-    }
-
-    async fn flush(&mut self) -> SqlResult<()> {
-        fill_sorted(self.owners, std::mem::take(&mut self.sorter), &self.memory).await
-    }
 }
 
 /// Like [`for_each_page`], but in the order of the [stored key](RowSorter). The sort uses the memory
@@ -219,52 +170,61 @@ pub async fn for_each_page(
     Ok(())
 }
 
-/// Stores the writes of `sorter`, one log entry at a time, and releases their `memory`.
-async fn fill_sorted(
-    owners: Owners<'_>,
-    mut sorter: WriteSorter,
-    memory: &Memory,
-) -> SqlResult<()> {
-    let page_rows = owners.instance.borrow().env.config.limits.page_rows;
-    let mut capacity = 0;
-    while sorter.bytes() > 0 {
-        // Only full entries are sent. A short first one would not count as a bulk load, so the
-        // replica set would list every later key in the table's directory.
-        let mut block = BlockBuilder::with_capacity(capacity);
-        wait::next_turn(owners.instance).await;
-        while !sorter.drain(&mut block, page_rows, TURN_BYTES) {
-            wait::next_turn(owners.instance).await;
+/// The number of rewritten rows in each bucket, indexed by its ID.
+#[derive(Default)]
+pub struct BucketRows(Vec<u64>);
+
+impl BucketRows {
+    /// Counts the rows of `block`.
+    pub fn add(&mut self, block: &WriteBlock) {
+        for write in block.iter() {
+            let at = usize::from(write.bucket.0);
+            if at >= self.0.len() {
+                self.0.resize(at + 1, 0);
+            }
+            self.0[at] += 1;
         }
-        capacity = (block.size() + block.size() / 8).min(TURN_BYTES);
-        memory.shrink_to(sorter_memory(sorter.bytes()));
-        owners.transaction.next_attempt();
-        fill(owners, block.finish()).await?;
     }
-    Ok(())
+
+    /// Returns the warning for a rewrite from `old` to `new` that has changed the distribution key
+    /// and left the rows skewed, or `None` if it has not.
+    pub fn skew_warning(&self, old: &TableDef, new: &TableDef) -> Option<SqlError> {
+        let usage = BucketUsage::of(self.0.iter().copied().filter(|rows| *rows > 0));
+        let key = |table: &TableDef| -> Vec<u32> {
+            table.distribution_columns().iter().map(|column| table.column_id(*column)).collect()
+        };
+        if !usage.is_skewed() || key(new).is_empty() || key(new) == key(old) {
+            return None;
+        }
+        let message = format!("the rows of table \"{}\" are distributed unevenly", new.name);
+        let detail = format!(
+            "One bucket has {}% of the rows, and only {} buckets have any.",
+            usage.largest_bucket_percent(),
+            usage.buckets
+        );
+        let hint = "Use ALTER TABLE ... DISTRIBUTED BY to choose a key with more distinct values.";
+        Some(SqlError::new(SqlState::Warning, message).with_detail(detail).with_hint(hint))
+    }
 }
 
-/// Returns the memory that a sorter needs for writes of this size. Its blocks are partly empty.
-fn sorter_memory(bytes: usize) -> usize {
-    bytes + bytes / 8
-}
-
-/// Returns the warning for a rewrite from `old` to `new` that has changed the distribution key and
-/// left the rows as skewed as `usage` shows, or `None` if it has not.
-fn skew_warning(old: &TableDef, new: &TableDef, usage: BucketUsage) -> Option<SqlError> {
-    let key = |table: &TableDef| -> Vec<u32> {
-        table.distribution_columns().iter().map(|column| table.column_id(*column)).collect()
-    };
-    if !usage.is_skewed() || key(new).is_empty() || key(new) == key(old) {
-        return None;
+/// Returns the entries of the index table `hidden`, which is stored under the ID `storage`, for the
+/// encoded `rows` of `table`.
+///
+/// # Errors
+/// `54000` if a key is too long.
+pub fn index_entries<'r>(
+    table: &TableDef,
+    hidden: IndexTable<'_>,
+    storage: TableId,
+    rows: impl Iterator<Item = &'r [u8]>,
+) -> SqlResult<WriteBlock> {
+    let (layout, mut entries) = (layout_of(table), BlockBuilder::default());
+    for row in rows {
+        if let Some(entry) = hidden.entry_for(&RowRef::new(&layout, row)?.datums()?)? {
+            entries.push(storage, entry.bucket, &entry.key, entry.row.as_deref());
+        }
     }
-    let message = format!("the rows of table \"{}\" are distributed unevenly", new.name);
-    let detail = format!(
-        "One bucket has {}% of the rows, and only {} buckets have any.",
-        usage.largest_bucket_percent(),
-        usage.buckets
-    );
-    let hint = "Use ALTER TABLE ... DISTRIBUTED BY to choose a key with more distinct values.";
-    Some(SqlError::new(SqlState::Warning, message).with_detail(detail).with_hint(hint))
+    Ok(entries.finish())
 }
 
 /// Gives the empty index table of the global `index` of `table` an entry for each existing row.
@@ -285,15 +245,9 @@ pub async fn fill_global_index(
     basalt_runtime::sometimes!("schema: a global index is filled");
     let storage =
         owners.with_draft(|draft, _| draft.relations()[&hidden.definition().id].storage)?;
-    let layout = layout_of(table);
     let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().env.charge_rows(rows.len());
-        let mut writes = Vec::with_capacity(rows.len());
-        for row in rows {
-            let entry = hidden.entry_for(&RowRef::new(&layout, row)?.datums()?)?;
-            writes.extend(entry.map(|entry| RowWrite { table: storage, ..entry }));
-        }
-        Ok(WriteBlock::of(&writes))
+        index_entries(table, hidden, storage, rows.iter().map(|row| &row[..]))
     };
     match fill_from(owners, table, RowAccess::Exclusive, convert).await {
         Err(error) if error.state == SqlState::UniqueViolation => {
@@ -306,7 +260,9 @@ pub async fn fill_global_index(
     }
 }
 
-fn plan_rewrite(
+/// Returns the conversion of the rows of `old` to rows of `into` that `spec` describes. `ops` are
+/// all changes of the statement.
+pub fn plan_rewrite(
     old: &TableRef,
     into: TableRef,
     spec: &BackfillSpec,
@@ -448,9 +404,11 @@ impl ExecutionStep<'_> {
 /// `op` has changed the table `old`. `catalog` includes the change.
 pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<Constraint> {
     let Some(table) = catalog.by_id(old.id) else { return Vec::new() };
-    let converted = match op {
-        SchemaOp::Backfill(spec) => &spec.converted[..],
-        _ => &[],
+    let converted: Vec<ColumnIndex> = match op {
+        SchemaOp::Backfill(spec) => {
+            spec.converted.iter().copied().filter(|at| !is_widened(old, spec, *at)).collect()
+        }
+        _ => Vec::new(),
     };
     let is_converted = |columns: &[ColumnIndex]| columns.iter().any(|at| converted.contains(at));
     let mut keys = Vec::new();
@@ -495,6 +453,18 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
         keys.extend(keys_to_detached(catalog, old, table));
     }
     keys
+}
+
+/// Returns whether `spec` only converts the integers in the column `at` of its table, which was
+/// `old`, to a type that holds them exactly. Equal values then stay equal, and others distinct.
+fn is_widened(old: &TableDef, spec: &BackfillSpec, at: ColumnIndex) -> bool {
+    let value = spec.columns.get(usize::from(at)).map(|value| Expr::from_bytes(value.clone()));
+    let Some(Ok(Expr::Cast { input, ty, typmod: -1, .. })) = value else { return false };
+    let Expr::Column { index, ty: from, .. } = *input else { return false };
+    let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+    is_integer(from)
+        && (is_integer(ty) || ty == SqlType::Numeric)
+        && old.column_ids().nth(index) == Some(spec.table.column_id(at))
 }
 
 /// Returns the checks that no row refers to `partition` through an ancestor that it had as `old`.

@@ -11,7 +11,7 @@ use basalt_cluster::parameters::READ_ONLY;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, SessionContext, Tag, write_command};
 
-use super::statement::{apply, apply_and_commit, timeout_option, wait_deadline};
+use super::statement::{Scope, apply, apply_and_commit, timeout_option, wait_deadline};
 use super::{commit, concurrent_index, roles_and_parameters};
 use crate::errors::starting;
 use crate::read_only::is_read_only_for;
@@ -79,7 +79,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     let mut messages = match &call.context.transaction {
         Some(transaction) => {
             let done = transaction.completed_statements();
-            let applied = apply(instance, call, transaction).await;
+            let applied = apply(instance, call, transaction, Scope::Block).await;
             applied.inspect_err(|_| {
                 transaction.roll_back_to(done);
                 txn::commit::rollback_to_savepoint(instance, transaction);

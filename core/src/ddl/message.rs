@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{
-    CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress, wire_enum,
-    wire_struct,
+    BucketId, CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress,
+    wire_enum, wire_struct,
 };
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 use basalt_types::write_block::WriteBlock;
+use bytes::Bytes;
 
 /// A request of a transaction that locks or changes tables. `opened_at` is the index of the ring
 /// entry that opened its draft.
@@ -39,6 +40,11 @@ pub enum DraftRequest {
     Install { transaction: TransactionProgress, opened_at: LogIndex, tables: Vec<Installation> },
     /// Stores rewritten rows in private storage, which their `table` field names.
     Fill { transaction: TransactionProgress, writes: WriteBlock },
+    /// Like `Fill`, for the copy of an [online change](super::online). The writes are either all
+    /// deletes, or rows. A row whose key is taken is not stored, but returned in the response.
+    Patch { transaction: TransactionProgress, writes: WriteBlock },
+    /// Reads a committed table for an online change.
+    Source { transaction: TransactionProgress, request: SourceRequest },
     /// Advances or sets a sequence that the draft has created or altered.
     Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
     /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps
@@ -53,6 +59,39 @@ pub enum DraftRequest {
     HoldReads { transaction: TransactionId, opened_at: LogIndex },
     /// Advances the snapshot of the transaction, if its reads allow that.
     Refresh { transaction: TransactionProgress },
+}
+
+/// The bucket and the key of a row.
+pub type RowPosition = (BucketId, Vec<u8>);
+
+/// A read of the [captured](basalt_shard::table_capture) tables of an online change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceRequest {
+    /// Reports the sizes of `tables`, and the memory that is free for their copies.
+    Measure { tables: Vec<TableId> },
+    /// Takes the snapshot for `round`, which counts from 1, and reports the number of changed keys.
+    Advance { table: TableId, round: u64 },
+    /// Reads the page of the current snapshot that follows `after`.
+    Rows { table: TableId, after: Option<RowPosition> },
+    /// Reads both versions of the next rows after `after` that were written between the last two
+    /// snapshots. Omits the rows after `until`, unless that is `None`.
+    Changes { table: TableId, after: Option<RowPosition>, until: Option<RowPosition> },
+}
+
+/// The result of a [`SourceRequest`] or of a patch. Each fills only the fields that concern it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OnlineReport {
+    /// The approximate number of rows and bytes of each measured table.
+    pub sizes: Vec<(u64, u64)>,
+    pub free_bytes: u64,
+    pub changed_keys: u64,
+    /// The encoded rows in the current snapshot, and the changed ones in the previous snapshot.
+    pub rows: Vec<Bytes>,
+    pub old_rows: Vec<Bytes>,
+    /// The position that the next page follows, or `None` if this page is the last.
+    pub next: Option<RowPosition>,
+    /// The rows of a patch that were not stored.
+    pub duplicates: WriteBlock,
 }
 
 /// The definition under which a transaction uses one relation.
@@ -111,6 +150,8 @@ pub struct DraftStatus {
     /// The number of buckets that the replica set owns in each home in which it owns any. Only the
     /// responses to locks and installations have it.
     pub homes: Vec<(TierBuckets, u16)>,
+    /// The result of a completed request of an online change.
+    pub online: Option<Box<OnlineReport>>,
 }
 
 impl DraftStatus {
@@ -130,7 +171,18 @@ wire_enum!(DraftRequest {
     7 = Refresh { transaction },
     8 = HoldReads { transaction, opened_at },
     9 = AwaitUsers { transaction, pid, table, mode, among },
+    #[since(5)]
+    10 = Patch { transaction, writes },
+    #[since(5)]
+    11 = Source { transaction, request },
 });
+wire_enum!(SourceRequest {
+    0 = Measure { tables },
+    1 = Advance { table, round },
+    2 = Rows { table, after },
+    3 = Changes { table, after, until },
+});
+wire_struct!(OnlineReport { sizes, free_bytes, changed_keys, rows, old_rows, next, duplicates });
 wire_enum!(SequenceOperation {
     0 = Next { count },
     1 = Set { last, is_called },
@@ -146,5 +198,7 @@ wire_struct!(DraftStatus {
     schema,
     values,
     #[since(4)]
-    homes
+    homes,
+    #[since(5)]
+    online,
 });

@@ -18,9 +18,12 @@
 //! `CREATE TABLE` or `GRANT`, needs no replica set at all. One that takes something away must also
 //! be [confirmed](revocation) by the replica sets that could act on it.
 //!
+//! Outside a transaction block, most work on existing rows is done `online`: the table is locked
+//! against writers only after its copy has been filled.
+//!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`statement`], [`backfill`], [`commit`] |
+//! | the session's instance | [`statement`], [`backfill`], `filler`, `online`, [`commit`] |
 //! | | [`databases`], [`deferred_keys`], [`validation`], [`revocation`] |
 //! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
@@ -34,8 +37,10 @@ pub mod concurrent_index;
 pub mod databases;
 pub mod decision;
 pub mod deferred_keys;
+mod filler;
 mod index_fill;
 pub(crate) mod message;
+mod online;
 pub mod participant;
 pub mod revocation;
 pub mod roles_and_parameters;

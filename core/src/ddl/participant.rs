@@ -27,7 +27,8 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowRef, RowWrite};
 
-use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use super::message::{DraftRequest, DraftStatus, Installation, OnlineReport, SequenceOperation};
+use super::online::leader;
 use crate::cold::read::find_existing;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
@@ -47,10 +48,19 @@ const DELAY_GROWTH_DIVISOR: u32 = 4;
 /// The maximum number of values that one request takes from a sequence.
 const SEQUENCE_VALUES_MAX: u64 = 65_536;
 
+/// The kind of a request that stores rows in private storage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FillKind {
+    /// `duplicate` is the position of a row that a cold table or the transaction's buffer has.
+    NewRows { duplicate: Option<usize> },
+    /// A [patch](DraftRequest::Patch) from which the duplicates have been removed.
+    Patch,
+}
+
 /// Executes `request` as the leader of this instance's replica set.
 pub async fn handle_request(
     instance: &InstanceHandle,
-    request: DraftRequest,
+    mut request: DraftRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if let DraftRequest::Lock { transaction, .. }
@@ -62,9 +72,20 @@ pub async fn handle_request(
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
     }
     let (until, mut delay) = (instance.borrow().env.now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
-    let duplicate = match &request {
+    let mut unstored = WriteBlock::default();
+    let duplicate = match &mut request {
+        DraftRequest::Source { transaction, request } => {
+            return Box::pin(leader::read_source(instance, *transaction, request, interrupt)).await;
+        }
         DraftRequest::Fill { transaction, writes } => {
             prepare_fill(instance, transaction.id, writes, interrupt).await
+        }
+        DraftRequest::Patch { transaction, writes } => {
+            let removed = leader::remove_duplicates(instance, transaction.id, writes, interrupt);
+            Box::pin(removed).await.map(|duplicates| {
+                unstored = duplicates;
+                None
+            })
         }
         _ => Ok(None),
     };
@@ -85,6 +106,11 @@ pub async fn handle_request(
                 // Other transactions may use the same sequence, so its values must be durable.
                 let index = instance.borrow().replicas.last_uncommitted_index();
                 return respond_when_committed(instance, index, ResponseKind::Draft(status)).await;
+            }
+            Ok(status) if status.is_ready && !unstored.is_empty() => {
+                let report = OnlineReport { duplicates: unstored, ..OnlineReport::default() };
+                let online = Some(Box::new(report));
+                return ResponseKind::Draft(DraftStatus { online, ..status });
             }
             Ok(status) if status.is_ready || instance.borrow().env.now.mono >= until => {
                 return ResponseKind::Draft(status);
@@ -164,8 +190,8 @@ fn owned_in_homes(replicas: &Replicas) -> SqlResult<Vec<(TierBuckets, u16)>> {
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
-/// Returns the transactions, all or those `among`, whose use of the table conflicts with `request`.
-/// Records the wait for them, so that a deadlock is detected.
+/// Returns the transactions, all or those `among`, whose use or lock of the table conflicts with
+/// `request`. Records the wait for them, so that a deadlock is detected.
 fn await_users(
     env: &Env,
     transactions: &mut Transactions,
@@ -173,7 +199,8 @@ fn await_users(
     among: Option<&[TransactionId]>,
 ) -> SqlResult<Vec<TransactionId>> {
     let TableRequest { transaction: id, table, mode, .. } = request;
-    let users = transactions.implicit_holders(id, table, mode);
+    let lockers = transactions.table_locks.conflicting_lockers(request);
+    let users = transactions.implicit_holders(id, table, mode).chain(lockers);
     let users: Vec<_> = users.filter(|id| among.is_none_or(|among| among.contains(id))).collect();
     if users.is_empty() {
         transactions.table_locks.stop_waiting(id);
@@ -217,8 +244,12 @@ impl State {
                 self.try_install(*transaction, *opened_at, tables)?
             }
             DraftRequest::Fill { transaction, writes } => {
-                self.try_fill(*transaction, writes, duplicate)?
+                self.try_fill(*transaction, writes, FillKind::NewRows { duplicate })?
             }
+            DraftRequest::Patch { transaction, writes } => {
+                self.try_fill(*transaction, writes, FillKind::Patch)?
+            }
+            DraftRequest::Source { .. } => return Err(SqlError::internal("misrouted request")),
             DraftRequest::Sequence { transaction, sequence, operation } => {
                 status.values = self.change_draft_sequence(*transaction, *sequence, *operation)?;
                 true
@@ -440,11 +471,15 @@ impl State {
         &mut self,
         progress: TransactionProgress,
         block: &WriteBlock,
-        duplicate: Option<usize>,
+        kind: FillKind,
     ) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
         let writes = block.writes();
-        let Some(table) = writes.first().map(|write| write.table) else { return Ok(true) };
+        // A second delivery of a patch has taken the rows of the first for duplicates.
+        let repeated = || if kind == FillKind::Patch { Err(transaction_lost()) } else { Ok(true) };
+        let Some(table) = writes.first().map(|write| write.table) else {
+            return if self.transactions.is_new_fill(progress) { Ok(true) } else { repeated() };
+        };
         if self.admission().is_log_full()
             || self.cold.is_write_delayed(&self.replicas, [table].into_iter())
         {
@@ -454,14 +489,14 @@ impl State {
         // Moving a table to the disk frees memory, so it may use the reserve of deletes.
         let demand = if store.is_cold(table) { MemoryDemand::Delete } else { wanted.demand };
         let total = store.bytes() + wanted.bytes;
-        let is_buffered = must_buffer_fill(self, progress.id, table);
+        let is_buffered = kind != FillKind::Patch && must_buffer_fill(self, progress.id, table);
         let admitted =
             if is_buffered { Ok(()) } else { self.admit(MemoryRequest { demand, ..wanted }) };
         if admitted.is_err() && demand == MemoryDemand::Delete && self.is_reclaiming_memory() {
             return Ok(false);
         }
         if !self.transactions.is_new_fill(progress) {
-            return Ok(true);
+            return repeated();
         }
         // The remaining checks depend only on the table and the bucket of a write.
         let buckets = writes.chunk_by(|a, b| a.table == b.table && a.bucket == b.bucket);
@@ -470,7 +505,9 @@ impl State {
             return Err(transaction_lost());
         }
         let store = &led_shard(&self.replicas)?.store;
-        if let Some(at) = duplicate.or_else(|| store.find_duplicate(&writes)) {
+        if let FillKind::NewRows { duplicate } = kind
+            && let Some(at) = duplicate.or_else(|| store.find_duplicate(&writes))
+        {
             let table = store.table(writes[at].table).ok_or_else(transaction_lost)?;
             let layout = layout_of(table);
             let row = RowRef::new(&layout, writes[at].row.unwrap_or_default())?.datums()?;

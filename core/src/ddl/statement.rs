@@ -38,7 +38,9 @@ use super::backfill::RowAccess;
 use super::message::SequenceOperation;
 use super::revocation::{self, Revocation};
 use super::roles_and_parameters::{AccessInputs, access_request};
-use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
+use super::{
+    backfill, commit, databases, deferred_keys, index_fill, online, validation, yielding_lock,
+};
 use crate::errors::{no_leader, starting};
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
@@ -101,7 +103,9 @@ pub(super) async fn apply_and_commit(
         };
         let context =
             SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
-        let mut applied = apply(instance, &Call { context: &context, ..*call }, &transaction).await;
+        let mut applied =
+            apply(instance, &Call { context: &context, ..*call }, &transaction, Scope::Statement)
+                .await;
         if applied.is_ok() && transaction.has_draft() {
             let owners = Owners { instance, transaction: &transaction, interrupt: call.interrupt };
             applied = before_commit(owners).await.and(applied);
@@ -137,11 +141,20 @@ async fn confirm_earlier_changes(instance: &InstanceHandle, call: &Call<'_>) -> 
         .await
 }
 
+/// The extent of the transaction in which a statement changes the catalog.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The transaction has only this statement, which can therefore run [`online`].
+    Statement,
+    Block,
+}
+
 /// Applies the statement of `call` to the draft of `transaction`, and returns its notices.
 pub(super) async fn apply(
     instance: &InstanceHandle,
     call: &Call<'_>,
     transaction: &Transaction,
+    scope: Scope,
 ) -> SqlResult<Vec<SqlError>> {
     let owners = Owners { instance, transaction, interrupt: call.interrupt };
     if let Plan::Ddl(Ddl { request: None, populate, .. }, _) = &call.prepared.plan {
@@ -229,10 +242,18 @@ pub(super) async fn apply(
             // Writers are excluded only after the index has been built.
             locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
         }
+        let is_online = scope == Scope::Statement
+            && online::is_possible(instance, call.prepared, &catalog, resolution.ops());
+        let switch_locks = is_online.then(|| locks.clone());
+        if is_online {
+            // These locks exclude other changes. Writers are excluded only for the switch.
+            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
+        }
         let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
-            let warnings = execute_resolved(owners, call, &resolution, rows).await?;
+            let warnings =
+                execute_resolved(owners, call, &resolution, rows, switch_locks.as_deref()).await?;
             let blocked = Vec::from_iter(blocking_notice(call.prepared, &held));
             return Ok([resolution.notices, blocked, warnings].concat());
         }
@@ -243,13 +264,15 @@ pub(super) async fn apply(
     }
 }
 
-/// Returns the notice for a `CREATE INDEX CONCURRENTLY` whose `held` locks have blocked writers, or
-/// `None` for any other statement.
+/// Returns the notice for a `CREATE INDEX CONCURRENTLY` or `REINDEX CONCURRENTLY` whose `held` locks
+/// have blocked writers, or `None` for any other statement.
 fn blocking_notice(
     prepared: &Prepared,
     held: &BTreeMap<TableId, TableLockMode>,
 ) -> Option<SqlError> {
-    let Plan::Ddl(Ddl { tag: "CREATE INDEX", .. }, options) = &prepared.plan else { return None };
+    let Plan::Ddl(Ddl { tag: "CREATE INDEX" | "REINDEX", .. }, options) = &prepared.plan else {
+        return None;
+    };
     let message = "this index cannot be built concurrently, so writes have waited for it";
     (options.is_concurrent && held.values().any(|mode| mode.blocks_writes()))
         .then(|| SqlError::new(SqlState::SuccessfulCompletion, message))
@@ -347,7 +370,7 @@ async fn apply_without_session(
 
 /// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft in
 /// `database` if it has none.
-async fn reserve(
+pub(super) async fn reserve(
     owners: Owners<'_>,
     database: DatabaseId,
     oids: u32,
@@ -447,7 +470,7 @@ fn with_partitions(catalog: &Catalog, id: TableId) -> Vec<TableId> {
 
 /// Returns the lock for changing a table's definition from `old` to `new` without touching its
 /// rows.
-fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
+pub(super) fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
     let Some(added) = new.indexes.strip_prefix(&old.indexes[..]) else {
         return TableLockMode::Redefine;
     };
@@ -472,12 +495,13 @@ fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
 }
 
 /// Adds `resolution` to the draft, whose tables are locked, and does its work on existing rows.
-/// Returns the warnings of that work.
+/// Returns the warnings of that work. An [`online`] change has yet to take its `switch_locks`.
 async fn execute_resolved(
     owners: Owners<'_>,
     call: &Call<'_>,
     resolution: &Resolution,
     rows: RowAccess,
+    switch_locks: Option<&[(TableRef, TableLockMode)]>,
 ) -> SqlResult<Vec<SqlError>> {
     let transaction = owners.transaction;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
@@ -491,7 +515,7 @@ async fn execute_resolved(
     let mut warnings = Vec::new();
     for op in ops {
         match (op, old(op)) {
-            (SchemaOp::Backfill(spec), Some(old)) => {
+            (SchemaOp::Backfill(spec), Some(old)) if switch_locks.is_none() => {
                 let filled = backfill::run(owners, call, old, spec, ops, rows).await?;
                 sequences.extend(filled.sequences.iter().map(|of| (of.sequence.id, of.state)));
                 warnings.extend(filled.warning);
@@ -506,8 +530,15 @@ async fn execute_resolved(
     let catalog = push(owners, call.context, resolution)?;
     transaction.next_statement();
     transaction.record_row_locks();
+    let mut copied = online::CopiedTables::default();
+    if let Some(locks) = switch_locks {
+        let change = online::Change { ops, old_tables: &stored, catalog: &catalog };
+        copied = Box::pin(online::run(owners, call, change, locks)).await?;
+        warnings.append(&mut copied.warnings);
+    }
     let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
-    let unfilled = unfilled_global_indexes(tables.clone(), ops);
+    let uncopied = tables.clone().filter(|table| !copied.tables.contains(&table.id));
+    let unfilled = unfilled_global_indexes(uncopied, ops);
     let hidden = unfilled.iter().map(|(_, _, hidden)| *hidden);
     let changed = stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id));
     owners.install(changed.chain(hidden)).await?;
@@ -534,7 +565,8 @@ async fn execute_resolved(
         }
     }
     for op in ops {
-        for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
+        let keys = old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op));
+        for key in keys.into_iter().filter(|key| !copied.has_checked(key)) {
             match rows {
                 RowAccess::Exclusive => backfill::validate_key(owners, call.context, &key).await?,
                 RowAccess::Shared => {
@@ -581,7 +613,7 @@ fn changed_tables(owners: Owners<'_>, ops: &[SchemaOp]) -> SqlResult<BTreeMap<Ta
 
 /// Returns the global indexes of `tables` to which the statement's `ops` have given empty storage,
 /// each with its table and the ID of its index table.
-fn unfilled_global_indexes<'t>(
+pub(super) fn unfilled_global_indexes<'t>(
     tables: impl Iterator<Item = &'t TableRef>,
     ops: &[SchemaOp],
 ) -> Vec<(&'t TableRef, &'t IndexDef, TableId)> {

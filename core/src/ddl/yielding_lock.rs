@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{SqlResult, SqlState};
+use basalt_base::{SqlResult, SqlState, TransactionId};
 use basalt_catalog::ddl::{DdlRequest, IndexStage};
 use basalt_cluster::activity::WaitEvent;
 use basalt_plan::Plan;
@@ -67,24 +67,36 @@ impl Owners<'_> {
         mode: TableLockMode,
         deadline: Option<Mono>,
     ) -> SqlResult<()> {
-        self.transaction.next_attempt();
         let mut among = None;
         loop {
-            let request = |group| {
-                let (transaction, among) = (self.transaction.progress(group), among.clone());
-                DraftRequest::AwaitUsers { transaction, pid, table: table.id, mode, among }
-            };
-            let statuses = self.round(&self.groups(&self.placement([table])), request).await?;
-            let users: BTreeSet<_> =
-                statuses.into_values().flat_map(|status| status.users).collect();
+            let users = self.remaining_users(pid, table, mode, among).await?;
             if users.is_empty() {
                 return Ok(());
             }
             if deadline.is_some_and(|deadline| self.instance.borrow().env.now.mono >= deadline) {
                 return Err(lock_timeout());
             }
-            among = Some(Vec::from_iter(users));
+            among = Some(users);
         }
+    }
+
+    /// Waits briefly for the transactions, all or those `among`, whose use of `table` conflicts
+    /// with `mode`. Returns those that are still open.
+    pub(super) async fn remaining_users(
+        &self,
+        pid: i32,
+        table: &TableDef,
+        mode: TableLockMode,
+        among: Option<Vec<TransactionId>>,
+    ) -> SqlResult<Vec<TransactionId>> {
+        self.transaction.next_attempt();
+        let request = |group| {
+            let (transaction, among) = (self.transaction.progress(group), among.clone());
+            DraftRequest::AwaitUsers { transaction, pid, table: table.id, mode, among }
+        };
+        let statuses = self.round(&self.groups(&self.placement([table])), request).await?;
+        let users: BTreeSet<_> = statuses.into_values().flat_map(|status| status.users).collect();
+        Ok(Vec::from_iter(users))
     }
 }
 

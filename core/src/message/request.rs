@@ -253,9 +253,12 @@ impl RequestKind {
             | RequestKind::RingIndex
             | RequestKind::FenceCatalog(_)
             | RequestKind::IsOpen { .. } => true,
-            RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
-                !matches!(request, DraftRequest::Fill { .. } | DraftRequest::Sequence { .. })
-            }
+            RequestKind::Shard { request: ShardRequest::Draft(request), .. } => !matches!(
+                request,
+                DraftRequest::Fill { .. }
+                    | DraftRequest::Patch { .. }
+                    | DraftRequest::Sequence { .. }
+            ),
             RequestKind::Shard { request: ShardRequest::Prepare { primary, .. }, .. } => {
                 *primary == GroupId::RING
             }

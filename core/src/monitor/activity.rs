@@ -167,6 +167,7 @@ impl State {
                 .collect(),
             replication: self.logical.activity(self.replicas.feed_bytes()),
             migrations: migration_progress(&self.replicas).into_iter().collect(),
+            rewrites: self.monitor.rewrites(),
             loads: [(self.env.instance_id(), self.env.collector.loads())].into(),
             routing: [(self.env.instance_id(), self.env.collector.metrics.routing)].into(),
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),

@@ -52,7 +52,7 @@ use super::intents::{Intents, LargeWrite};
 use super::secondary::SecondaryIndex;
 use super::table::{EntryScan, Fetch, IndexHit, Table};
 use super::version::AsOf;
-use crate::changed_keys::{ChangeRecorder, ChangeTracker};
+use crate::changed_keys::{ChangeRecorder, ChangeTracker, TrackedRows};
 use crate::deque::SegmentedQueue;
 use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::{Key, KeyRef};
@@ -453,10 +453,10 @@ impl Store {
         self.pending_free.push_back(PendingFree::Bucket { table: Some(id), rows });
     }
 
-    /// Starts recording the keys that are written in `buckets`, for as long as the returned tracker
+    /// Starts recording the keys that are written in `rows`, for as long as the returned tracker
     /// lives. The keys of a large transaction are recorded when its intents are resolved.
-    pub fn track_changes(&mut self, buckets: BTreeSet<BucketId>) -> ChangeTracker {
-        self.changes.start(buckets)
+    pub fn track_changes(&mut self, rows: TrackedRows) -> ChangeTracker {
+        self.changes.start(rows)
     }
 
     /// Attributes the dropped buckets of the table `from` to the table `to`.

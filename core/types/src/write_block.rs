@@ -90,6 +90,11 @@ impl WriteBlock {
         BlockWrite::parse(&self.bytes[offset..])
     }
 
+    /// Returns whether the block deletes rows. It must not mix deletes with other writes.
+    pub fn has_deletes(&self) -> bool {
+        self.write_at(0).is_some_and(|write| write.row.is_none())
+    }
+
     /// Iterates over the writes in order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = BlockWrite<'_>> {

@@ -103,6 +103,17 @@ impl TableRewrite {
             || self.columns.iter().any(|expr| expr.calls_user_code() || expr.has_side_effects())
     }
 
+    /// Returns whether converting a row again has no effects and gives the same row, apart from its
+    /// [version](basalt_types::schema::ColumnDef::ROW_VERSION).
+    pub fn is_repeatable(&self) -> bool {
+        // Generated columns and index expressions call only immutable functions.
+        let mut constraints = self.checks.iter().filter(|check| check.generates.is_none());
+        !self.depends_on_order()
+            && !self.columns.iter().any(Expr::is_volatile)
+            && !constraints
+                .any(|check| check.condition.calls_user_code() || check.condition.is_volatile())
+    }
+
     /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the
     /// columns that the checks read.
     fn is_valid(&self, row: RowRef<'_>, context: &ExecContext<'_>) -> SqlResult<bool> {

@@ -318,6 +318,7 @@ pub(crate) fn standalone_command(plan: &Plan) -> Option<&'static str> {
         Plan::AlterSystem(_) => Some("ALTER SYSTEM"),
         Plan::Ddl(ddl, options) if options.is_concurrent => Some(match ddl.tag {
             "CREATE INDEX" => "CREATE INDEX CONCURRENTLY",
+            "REINDEX" => "REINDEX CONCURRENTLY",
             _ => "DROP INDEX CONCURRENTLY",
         }),
         Plan::Ddl(ddl, _) if ddl.is_standalone() => Some(ddl.tag),

@@ -28,5 +28,6 @@ mod replaced_rows;
 pub use crate::write_orders::{HIDDEN_RANK, hidden_order};
 pub use history::{CommitContext, EntryBuilder, LoggedWrites, Origin, RowVersion, WriteHistory};
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
+pub(crate) use record::FILL_RANK;
 pub use record::{ChangePosition, FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
 pub use replaced_rows::ReplacedRowReads;

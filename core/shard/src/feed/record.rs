@@ -47,15 +47,22 @@ pub struct ChangePosition {
     table: u32,
 }
 
+/// The rank of a delete from private storage. Such a delete has the position of the inserts that
+/// fill the storage, so that they all stay in log order. No statement has enough changes to reach
+/// this number.
+pub(crate) const FILL_RANK: Rank = Rank { number: u32::MAX - 1, is_move: false };
+
 impl RowChange {
     pub fn position(&self) -> ChangePosition {
+        let rank = self.rank.filter(|rank| *rank != FILL_RANK);
         let phase = match (self.rank, &self.previous, &self.write.row) {
+            (Some(FILL_RANK), ..) => 3,
             (Some(_), ..) => 2,
             (None, _, None) => 0,
             (None, Previous::Absent, Some(_)) => 3,
             (None, _, Some(_)) => 1,
         };
-        let (rank, TableId(table)) = (self.rank.map_or(0, |rank| rank.number), self.write.table);
+        let (rank, TableId(table)) = (rank.map_or(0, |rank| rank.number), self.write.table);
         ChangePosition { statement: self.statement, phase, rank, table }
     }
 

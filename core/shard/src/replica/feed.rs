@@ -4,6 +4,8 @@
 //! previous entry, which gives the same result on every replica. For a cold table that can take a
 //! disk read, and the entry is then applied after it. The next flush would have read the same rows.
 
+use std::borrow::Cow;
+
 use basalt_base::{LogIndex, Timestamp, TransactionId};
 use basalt_cluster::feed_position::room_for;
 use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
@@ -16,8 +18,8 @@ use bytes::Bytes;
 
 use super::ShardReplica;
 use crate::feed::{
-    AppliedEntry, FeedChange, FeedRecord, Origin, Previous, RecordKey, ReplacedRowReads, RowChange,
-    WriteHistory,
+    AppliedEntry, FILL_RANK, FeedChange, FeedRecord, Origin, Previous, RecordKey, ReplacedRowReads,
+    RowChange, WriteHistory,
 };
 use crate::txn::ShardEntry;
 use crate::txn::ledger::TwoPhaseRecord;
@@ -26,15 +28,17 @@ use crate::txn::ledger::TwoPhaseRecord;
 const LOOKAHEAD_ENTRIES: usize = 64;
 
 /// Returns the writes of `entry` that may replace committed rows.
-fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {
+fn replacing_writes(entry: &ShardEntry) -> Cow<'_, [RowWrite]> {
     match entry {
         ShardEntry::Write { writes, .. }
         | ShardEntry::Forwarded { writes: Some(writes), .. }
         | ShardEntry::Intents { writes, .. }
         | ShardEntry::StagedIntents { writes, .. }
         | ShardEntry::DeferredWrites { writes, .. }
-        | ShardEntry::Prepare { writes, .. } => writes,
-        _ => &[],
+        | ShardEntry::Prepare { writes, .. } => Cow::Borrowed(&writes[..]),
+        // A restore into another topology finds the bucket of a delete from the deleted row.
+        ShardEntry::Fill { writes, .. } if writes.has_deletes() => writes.to_row_writes().into(),
+        _ => Cow::default(),
     }
 }
 
@@ -153,11 +157,12 @@ impl ShardReplica {
                 return false;
             }
             let decoded = decode(entry);
-            let (writes, unknown) =
-                (decoded.as_ref().map_or(&[][..], replacing_writes), WriteHistory::default());
-            match self
-                .describe_writes(writes, decoded.as_ref().and_then(history_of).unwrap_or(&unknown))
-            {
+            let writes = decoded.as_ref().map(replacing_writes).unwrap_or_default();
+            let unknown = WriteHistory::default();
+            let history = decoded.as_ref().and_then(history_of).unwrap_or(&unknown);
+            let described = self.describe_writes(&writes, history);
+            drop(writes);
+            match described {
                 Ok(changes) => self.record(at, decoded, changes),
                 Err(wait) => {
                     basalt_runtime::sometimes!(
@@ -180,7 +185,8 @@ impl ShardReplica {
             if wait.reads() >= LOOKAHEAD_ENTRIES {
                 break;
             }
-            let writes = replacing_writes(&entry).iter().take(LOOKAHEAD_ENTRIES);
+            let writes = replacing_writes(&entry);
+            let writes = writes.iter().take(LOOKAHEAD_ENTRIES);
             let missing = writes.filter_map(|write| self.replaced_row(write).err());
             missing.for_each(|more| wait.absorb(more));
         }
@@ -213,6 +219,11 @@ impl ShardReplica {
                 | ShardEntry::StagedIntents { .. }
                 | ShardEntry::DeferredWrites { .. },
             ) => feed.stage_intents(store, at, changes),
+            Some(ShardEntry::Fill { transaction, writes, .. }) if writes.has_deletes() => {
+                let ranked = |change| RowChange { rank: Some(FILL_RANK), ..change };
+                let deletes = changes.into_iter().map(ranked).collect();
+                feed.stage_fill(store, at.index, transaction, deletes);
+            }
             Some(ShardEntry::Fill { transaction, writes, .. }) => {
                 let insert = |write| RowChange {
                     write,

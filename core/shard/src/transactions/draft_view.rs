@@ -13,6 +13,7 @@ use basalt_types::schema::TableRef;
 
 use super::{OpenTransaction, REDEFINED_ROWS_MAX, ReadValidity, Transactions, transaction_lost};
 use crate::ShardReplica;
+use crate::table_capture::TableCapture;
 
 impl Transactions {
     /// Returns the definition under which the transaction `id` uses `table`, if its draft has
@@ -83,6 +84,17 @@ impl Transactions {
         open.latest.reads.widen_dropped_indexes(definition);
         open.draft.definitions.insert(table, definition.clone());
         Ok(true)
+    }
+
+    /// Returns the capture of `table` by the transaction `id`, or `None` if it has not begun one.
+    pub fn capture(&self, id: TransactionId, table: TableId) -> Option<&TableCapture> {
+        self.open.get(&id)?.draft.captures.get(&table)
+    }
+
+    /// Like [`Transactions::capture`], but begins one. Returns `None` if the transaction is not
+    /// open.
+    pub fn capture_mut(&mut self, id: TransactionId, table: TableId) -> Option<&mut TableCapture> {
+        Some(self.open.get_mut(&id)?.draft.captures.entry(table).or_default())
     }
 
     /// Returns whether the batch of rewritten rows that `progress` accompanies is new, and records

@@ -3,7 +3,11 @@
 pub mod statements;
 pub mod wait_events;
 
+use std::cell::Cell;
+use std::rc::{Rc, Weak};
+
 use basalt_base::{SqlError, SqlState, TransactionId};
+use basalt_cluster::rewrite_progress::RewriteProgress;
 
 use self::statements::StatementTracker;
 use self::wait_events::WaitEvents;
@@ -13,6 +17,8 @@ use self::wait_events::WaitEvents;
 pub struct MonitorState {
     pub(crate) wait_events: WaitEvents,
     pub statements: StatementTracker,
+    /// The progress of this instance's online schema changes, some of which may have ended.
+    rewrites: Vec<Weak<Cell<RewriteProgress>>>,
     /// The Unix time in seconds at which the process's TLS certificate expires, if it has one.
     pub(super) certificate_expiry: Option<u64>,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
@@ -23,6 +29,19 @@ pub struct MonitorState {
 const REPLIES_MAX: usize = 1_000;
 
 impl MonitorState {
+    /// Reports the progress of an online schema change for as long as the returned cell lives.
+    pub fn begin_rewrite(&mut self, progress: RewriteProgress) -> Rc<Cell<RewriteProgress>> {
+        let progress = Rc::new(Cell::new(progress));
+        self.rewrites.retain(|progress| progress.strong_count() > 0);
+        self.rewrites.push(Rc::downgrade(&progress));
+        progress
+    }
+
+    /// Returns the progress of the running online schema changes.
+    pub fn rewrites(&self) -> Vec<RewriteProgress> {
+        self.rewrites.iter().filter_map(Weak::upgrade).map(|progress| progress.get()).collect()
+    }
+
     /// Records that a commit that this instance has coordinated has succeeded or failed with
     /// `error`, unless the outcome is unknown or this build has no probes.
     pub fn record_commit_reply(&mut self, transaction: TransactionId, error: Option<&SqlError>) {

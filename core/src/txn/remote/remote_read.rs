@@ -37,7 +37,7 @@ use crate::txn::reads::read_age::read_report;
 use crate::wait::{hold, respond_when_committed, yield_if_slice_spent};
 
 /// The approximate maximum size of one page of a scan.
-const PAGE_BYTES: usize = 1 << 20;
+pub const PAGE_BYTES: usize = 1 << 20;
 /// The number of rows examined, and the bytes of rows found, after which a response omits the
 /// remaining lookups of its request. The coordinator sends them again.
 const RESPONSE_ROWS: usize = SLICE_ROWS;
@@ -355,10 +355,10 @@ impl LookupExecutor<'_, '_> {
 
 /// The number of rows that one page of a scan examines.
 #[derive(Clone, Copy)]
-struct PageSize {
-    rows: usize,
+pub struct PageSize {
+    pub rows: usize,
     /// The number beyond which the page ends instead of waiting for the disk.
-    min_rows: usize,
+    pub min_rows: usize,
 }
 
 /// A consumer of scanned rows. In bulk, it copies consecutive stored rows into one allocation.
@@ -397,7 +397,7 @@ impl<'s> ScanSink<'s> for SharedRows<'s> {
 /// Scans one page of the range in `request` from `position`, and applies its filter and then
 /// `retain`, which may remove further rows. Returns the page and the number of rows examined,
 /// which is about `size.rows` at most.
-fn scan_page(
+pub fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
     mut position: ScanPosition,

@@ -53,7 +53,7 @@ impl Store {
             self.work.add(WorkKind::Apply, run.len() * (1 + indexes));
             for (write, needs_gc) in run.iter().zip(needs_gc) {
                 self.changes.record(id, bucket, write.key, || write.row.map_or(0, <[u8]>::len));
-                // Only the row of a sequence is stored more than once.
+                // A key is stored again for a sequence, and when an online change catches up.
                 if needs_gc {
                     let written = WrittenKey::new(log_index, ts, &block.share(write));
                     self.queued_bytes += written.bytes();
@@ -81,10 +81,14 @@ impl Store {
             }
             let stored = self.tables.get(&table).filter(|stored| stored.cold.is_none());
             let range = (Bound::Included(first), Bound::Included(run[run.len() - 1].key));
+            let has_row = |write: &BlockWrite<'_>| {
+                let chain = stored.and_then(|stored| stored.chain(bucket, write.key));
+                chain.is_some_and(|chain| chain.newest.row.is_some())
+            };
             // A load in key order needs one search per run.
             if let Some(tree) = stored.and_then(|stored| stored.bucket(bucket))
                 && tree.range(range).next().is_some()
-                && let Some(at) = run.iter().position(|write| tree.get(write.key).is_some())
+                && let Some(at) = run.iter().position(has_row)
             {
                 return Some(start + at);
             }

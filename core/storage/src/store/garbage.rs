@@ -127,6 +127,7 @@ impl Store {
         if self.pins.is_empty() && is_clean && self.pending_free.is_empty() {
             return false;
         }
+        self.changes.forget_dropped_trackers();
         let limit = AsOf { ts: watermark, log_index: self.committed };
         self.pins.retain(|pin| pin.strong_count() > 0);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);

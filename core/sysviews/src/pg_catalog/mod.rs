@@ -53,6 +53,7 @@ mod publications;
 mod rebalance_progress;
 mod relations;
 mod replication_slots;
+mod rewrite_progress;
 mod sequences;
 mod server_objects;
 mod sessions;
@@ -99,6 +100,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&sessions::TABLES)
         .chain(&statement_stats::TABLES)
         .chain(&history::TABLES)
+        .chain([&rewrite_progress::TABLE])
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE, &column_stats::TABLE])
         .chain([&expiry::TABLE])
         .chain(&cumulative_stats::TABLES)

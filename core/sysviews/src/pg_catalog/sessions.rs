@@ -179,7 +179,7 @@ pub(super) fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool
     rights.includes(backend.user) || rights.includes(READ_ALL_STATS)
 }
 
-fn database_name(view: &VirtualTableContext<'_>, backend: &Backend) -> Datum {
+pub(super) fn database_name(view: &VirtualTableContext<'_>, backend: &Backend) -> Datum {
     let database = view.ring.catalog.databases.get(backend.database);
     database.map_or(Datum::Null, |def| text(def.name.as_str()))
 }

@@ -125,6 +125,7 @@ fn activity() -> ResponseKind {
         scans: [((TableId(16_384), None), Default::default())].into(),
         table_locks: Vec::new(),
         migrations: Vec::new(),
+        rewrites: Vec::new(),
         in_doubt: Vec::new(),
         expiry: Default::default(),
         history: [(TableId(16_384), history)].into(),

@@ -8,9 +8,9 @@
 use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{DdlRequest, IndexExpression, TableAlteration, has_expression};
-use basalt_parser::{Maintenance, ReindexScope, SessionStmt};
-use basalt_plan::Ddl;
+use basalt_parser::{DdlOptions, Maintenance, ReindexScope, SessionStmt};
 use basalt_plan::catalog::Relation;
+use basalt_plan::{Ddl, Plan};
 use basalt_types::quote_identifier;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableRef};
 
@@ -19,11 +19,13 @@ use super::alter::alter_request;
 use crate::bind::is_temporary;
 
 const TAG: &str = "REINDEX";
+/// The start of the statement that rebuilds the indexes of one table.
+const REINDEX_TABLE: &str = "REINDEX TABLE ";
 
 impl DdlBinder<'_, '_> {
     /// Returns the schema change of `stmt` if it is a `REINDEX` that has values to compute, and
     /// otherwise `None`. The caller must require the ownership of a table that it names.
-    pub fn reindex(&mut self, stmt: &SessionStmt) -> SqlResult<Option<Ddl>> {
+    pub fn reindex(&mut self, stmt: &SessionStmt) -> SqlResult<Option<Plan>> {
         let SessionStmt::Maintenance(Maintenance::Reindex { scope, is_concurrent }, targets) = stmt
         else {
             return Ok(None);
@@ -36,10 +38,12 @@ impl DdlBinder<'_, '_> {
         let Some(mut change) = change else { return Ok(None) };
         change.standalone_rebuilds = scope.standalone_command();
         if *is_concurrent {
-            let notice = "index expressions cannot be rebuilt concurrently, so writes have waited";
-            change.notices.push(notice.to_owned());
+            for (_, rebuild) in &mut change.rebuilds {
+                rebuild.insert_str(REINDEX_TABLE.len(), "CONCURRENTLY ");
+            }
         }
-        Ok(Some(change))
+        let options = DdlOptions { is_concurrent: *is_concurrent, ..DdlOptions::default() };
+        Ok(Some(Plan::Ddl(change, options)))
     }
 
     fn reindex_relation(&mut self, name: &QualifiedName) -> SqlResult<Option<Ddl>> {
@@ -99,7 +103,7 @@ impl DdlBinder<'_, '_> {
             let role =
                 if catalog.has_privileges_of(user, table.owner) { user } else { table.owner };
             let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
-            change.rebuilds.push((role, format!("REINDEX TABLE {schema}.{name}")));
+            change.rebuilds.push((role, format!("{REINDEX_TABLE}{schema}.{name}")));
         }
         (!change.rebuilds.is_empty()).then_some(change)
     }

@@ -1,0 +1,285 @@
+//! Fills the copies of an online change, and keeps them up with the writes to their tables.
+//!
+//! Between two rounds, the copies and the *duplicates* together hold exactly the rows that are
+//! derived from the scanned part of each replica set's [snapshot](basalt_shard::table_capture). A
+//! round moves all snapshots forward. For each changed row, it removes what the old version has
+//! contributed, and adds what the new one does.
+//!
+//! A row whose key is taken is kept as a duplicate, and is no error yet. Replica sets take their
+//! snapshots at different times, and changes arrive in key order, so the row that has given up the
+//! key may still follow. The duplicates that remain while writers are locked out are real.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use basalt_base::{GroupId, SqlError, SqlResult};
+use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
+use basalt_session::Call;
+use basalt_shard::TURN_ROWS;
+use basalt_types::write_block::BlockBuilder;
+
+use super::table_copy::{TableCopy, UnstoredRows};
+use super::{read_source, source_groups};
+use crate::ddl::filler::Filler;
+use crate::ddl::message::{DraftRequest, OnlineReport, RowPosition, SourceRequest};
+use crate::txn::locks::table_owners::Owners;
+use crate::wait;
+
+/// The number of duplicate keys after a round above which the change fails at once. Only a
+/// transaction that exchanges that many keys between replica sets could have caused them.
+const DUPLICATE_KEYS_MAX: usize = 10_000;
+/// The number of changed keys in a round below which the next round is short enough for writers to
+/// wait for it.
+const SHORT_ROUND_KEYS: u64 = 200;
+
+/// The share of a table that one replica set has.
+struct Source {
+    /// The position of the table in [`Copier::copies`].
+    copy: usize,
+    group: GroupId,
+    round: u64,
+    /// The last row that the scan has passed, or `None` once it is complete.
+    scanned_until: Option<RowPosition>,
+}
+
+/// The state of an online change on the instance of its session.
+pub struct Copier<'a> {
+    pub owners: Owners<'a>,
+    pub call: &'a Call<'a>,
+    copies: Vec<TableCopy>,
+    /// The sources whose scans have begun.
+    sources: Vec<Source>,
+    filler: Filler<'a>,
+    duplicates: UnstoredRows,
+    progress: Rc<Cell<RewriteProgress>>,
+}
+
+impl<'a> Copier<'a> {
+    /// Starts reporting the progress of `copies`, whose tables have about `rows_total` rows.
+    pub fn new(
+        owners: Owners<'a>,
+        call: &'a Call<'a>,
+        copies: Vec<TableCopy>,
+        rows_total: u64,
+    ) -> Copier<'a> {
+        let started = owners.instance.borrow().env.now.wall.since_2000();
+        let progress = owners.instance.borrow_mut().monitor.begin_rewrite(RewriteProgress {
+            pid: call.context.values.backend_pid,
+            database: call.context.database,
+            table: copies.first().expect("an online change copies a table").old.id,
+            phase: RewritePhase::Copying,
+            started,
+            rows_total,
+            rows_copied: 0,
+            rows_changed: 0,
+        });
+        let (filler, duplicates) = (Filler::new(owners), UnstoredRows::default());
+        Copier { owners, call, copies, sources: Vec::new(), filler, duplicates, progress }
+    }
+
+    fn report(&self, update: impl FnOnce(&mut RewriteProgress)) {
+        let mut progress = self.progress.get();
+        update(&mut progress);
+        self.progress.set(progress);
+    }
+
+    pub fn set_phase(&self, phase: RewritePhase) {
+        self.report(|progress| progress.phase = phase);
+    }
+
+    /// Scans all tables into their copies.
+    pub async fn copy_rows(&mut self) -> SqlResult<()> {
+        for copy in 0..self.copies.len() {
+            let table = self.copies[copy].old.clone();
+            // A partitioned table has no rows of its own.
+            if table.is_partitioned() {
+                continue;
+            }
+            self.report(|progress| progress.table = table.id);
+            for group in source_groups(self.owners, &table) {
+                self.scan(copy, group).await?;
+            }
+        }
+        self.flush().await
+    }
+
+    /// Scans the share of `group` in the table at position `copy`. Its last rows stay in the buffer.
+    async fn scan(&mut self, copy: usize, group: GroupId) -> SqlResult<()> {
+        let (table, time) = (self.copies[copy].old.id, self.progress.get().started);
+        self.read(group, SourceRequest::Advance { table, round: 1 }).await?;
+        let source = self.sources.len();
+        self.sources.push(Source { copy, group, round: 1, scanned_until: None });
+        let mut after = None;
+        loop {
+            self.call.interrupt.check()?;
+            let page = self.read(group, SourceRequest::Rows { table, after }).await?;
+            let blocks = self.copies[copy].derive(self.owners, self.call, time, &page.rows).await?;
+            self.copies[copy].count_scanned(&blocks);
+            for block in &blocks {
+                self.filler.push(block);
+            }
+            self.report(|progress| progress.rows_copied += page.rows.len() as u64);
+            self.sources[source].scanned_until.clone_from(&page.next);
+            // A snapshot that lasted for the whole scan would retain too many row versions.
+            if self.filler.is_full()
+                || basalt_runtime::buggify!("schema: an online change catches up during its scan")
+            {
+                self.flush().await?;
+                self.catch_up().await?;
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn read(&self, group: GroupId, request: SourceRequest) -> SqlResult<OnlineReport> {
+        self.owners.transaction.next_attempt();
+        read_source(self.owners, group, request).await
+    }
+
+    /// Stores the buffered writes.
+    async fn flush(&mut self) -> SqlResult<()> {
+        for block in self.filler.flush_patches().await? {
+            basalt_runtime::sometimes!("schema: an online change holds a duplicate key");
+            wait::yield_if_slice_spent(self.owners.instance).await;
+            self.owners.instance.borrow().env.charge_rows(block.len());
+            self.duplicates.add(&block);
+        }
+        Ok(())
+    }
+
+    /// Stores `rows`, or keeps them as duplicates.
+    async fn store(&mut self, mut rows: UnstoredRows) -> SqlResult<()> {
+        while let Some(block) = rows.take_block(TURN_ROWS) {
+            self.filler.push(&block);
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Runs rounds until they are short, or until they no longer get shorter.
+    pub async fn converge(&mut self) -> SqlResult<()> {
+        self.set_phase(RewritePhase::CatchingUp);
+        let mut previous = u64::MAX;
+        loop {
+            let changed = self.catch_up().await?;
+            if changed < SHORT_ROUND_KEYS || changed >= previous {
+                return Ok(());
+            }
+            previous = changed;
+        }
+    }
+
+    /// Runs one round while writers continue, and returns the number of changed keys.
+    pub async fn catch_up(&mut self) -> SqlResult<u64> {
+        self.refresh_transaction().await?;
+        let changed = self.run_round().await?;
+        if self.duplicates.key_count() > DUPLICATE_KEYS_MAX {
+            self.check_no_duplicates()?;
+        }
+        Ok(changed)
+    }
+
+    /// Begins a new attempt on all replica sets of the change. That frees the row versions that the
+    /// transaction's own snapshots retain, and releases the locks of an attempt that has failed.
+    pub async fn refresh_transaction(&self) -> SqlResult<()> {
+        let (owners, transaction) = (self.owners, self.owners.transaction);
+        let groups = owners.with_draft(|draft, _| Vec::from_iter(draft.groups.clone()))?;
+        transaction.next_attempt();
+        let request = |group| DraftRequest::Refresh { transaction: transaction.progress(group) };
+        owners.round(&groups, request).await.map(drop)
+    }
+
+    /// Runs the last round, after writers have been locked out, and returns the complete copies.
+    ///
+    /// # Errors
+    /// `23505` if two rows have the same key.
+    pub async fn finish(mut self) -> SqlResult<Vec<TableCopy>> {
+        self.run_round().await?;
+        self.check_no_duplicates()?;
+        Ok(self.copies)
+    }
+
+    /// Moves all snapshots forward and applies the changes. The buffer must be empty. Returns the
+    /// number of changed keys.
+    async fn run_round(&mut self) -> SqlResult<u64> {
+        self.call.interrupt.check()?;
+        for source in &mut self.sources {
+            source.round += 1;
+        }
+        self.owners.transaction.next_attempt();
+        let advance = |source: &Source| {
+            let (table, round) = (self.copies[source.copy].old.id, source.round);
+            read_source(self.owners, source.group, SourceRequest::Advance { table, round })
+        };
+        let reports = wait::join(self.sources.iter().map(advance)).await;
+        let mut changed = 0;
+        for (source, report) in reports.into_iter().enumerate() {
+            let keys = report?.changed_keys;
+            if keys > 0 {
+                self.apply_changes(source).await?;
+            }
+            changed += keys;
+        }
+        if changed > 0 {
+            let duplicates = std::mem::take(&mut self.duplicates);
+            self.store(duplicates).await?;
+        }
+        Ok(changed)
+    }
+
+    /// Applies the changes of the current round to the scanned rows of the source at `position`.
+    async fn apply_changes(&mut self, position: usize) -> SqlResult<()> {
+        basalt_runtime::sometimes!("schema: an online change catches up with a write");
+        let Source { copy, group, ref scanned_until, .. } = self.sources[position];
+        let (table, until) = (self.copies[copy].old.id, scanned_until.clone());
+        let mut after = None;
+        loop {
+            let request = SourceRequest::Changes { table, after, until: until.clone() };
+            let page = self.read(group, request).await?;
+            self.replace_rows(copy, &page).await?;
+            let rows = page.rows.len().max(page.old_rows.len());
+            self.report(|progress| progress.rows_changed += rows as u64);
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Replaces what the old rows of `page` have contributed to the copies of the table at position
+    /// `copy` with what its current rows do.
+    async fn replace_rows(&mut self, copy: usize, page: &OnlineReport) -> SqlResult<()> {
+        let (owners, call, time) = (self.owners, self.call, self.progress.get().started);
+        let table = &mut self.copies[copy];
+        let mut added = UnstoredRows::default();
+        for block in table.derive(owners, call, time, &page.rows).await? {
+            added.add(&block);
+        }
+        for block in table.derive(owners, call, time, &page.old_rows).await? {
+            let mut deletes = BlockBuilder::default();
+            for write in block.iter() {
+                // Most updates leave the entries of index tables as they are.
+                if !added.remove(table, &write) && !self.duplicates.remove(table, &write) {
+                    deletes.push(write.table, write.bucket, write.key, None);
+                }
+            }
+            self.filler.push(&deletes.finish());
+        }
+        self.flush().await?;
+        self.store(added).await
+    }
+
+    /// Fails with `23505` if there is a duplicate.
+    fn check_no_duplicates(&self) -> SqlResult<()> {
+        let Some((storage, row)) = self.duplicates.first() else { return Ok(()) };
+        for copy in &self.copies {
+            if let Some(error) = copy.duplicate_error(storage, row)? {
+                return Err(error);
+            }
+        }
+        Err(SqlError::internal("a duplicate key belongs to no table"))
+    }
+}
