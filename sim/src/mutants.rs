@@ -151,6 +151,7 @@ fn recipe_for(name: &str) -> Recipe {
         "EverySetFoundsTier" => &[Registers, Tiers],
         "SkipSyncDir" | "SnapshotDropsRow" | "LeakGcPin" => &[Inserts, Replicated, SmallFiles],
         "AssumeColocation" | "SkipGlobalIndexFill" => &[Programs, Sharded],
+        "SkipRewriteCatchUp" => &[Mixed, Replicated, Calm],
         "BackupConfirmsEarly" => &[Feed, Backup],
         "CommitShareAlone" => &[Feed, LiveCopy, Sharded],
         "ConfirmSentPosition" => &[Feed],
@@ -186,6 +187,7 @@ fn can_expose(plan: &Plan, name: &str) -> bool {
         }
         "TrustOwnClock" => begins_with(FaultKind::ClockDaysAhead),
         "CommitInOneTurn" => plan.has_op(|op| op.rows_added() > 20_000),
+        "SkipRewriteCatchUp" => plan.has_op(|op| matches!(op, Op::Schema { .. })),
         "FreezeBeforeCopy" => plan.limits[&Limit::EntryRows] == 1,
         "IgnoreCatalogLeases" => begins_with(FaultKind::NetHalves),
         "IgnoreMaxStaleness" => {

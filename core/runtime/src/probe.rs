@@ -76,7 +76,7 @@ canaries! {
     /// A new global unique index gets no entries for the rows that exist already.
     SkipGlobalIndexFill => "sql",
     /// An online rewrite omits the writes that follow its snapshot.
-    SkipRewriteCatchUp => "sql",
+    SkipRewriteCatchUp => "acks linearizability invariants",
     /// The leader acknowledges a write before a quorum has the entry.
     AckBeforeCommit => "acks",
     /// Pending commits are reported as successful when the leader steps down.

@@ -86,6 +86,7 @@ mod name_resolution;
 mod notifications;
 mod one_round_commit;
 mod online_migration;
+mod online_rewrites;
 mod online_schema_changes;
 mod operations;
 mod optimizer;

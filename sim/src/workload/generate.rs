@@ -286,5 +286,8 @@ fn family_action(client: u16, k: u64, rng: &mut Rng) -> RaceAction {
 fn schema(_: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     use SchemaChange::*;
     let other = *rng.choose(&[CreateUnique, DropUnique, KeyInserted]).expect("not empty");
-    Op::Schema { change: [AlterLists, RewriteInserted, AlterListsBack, other][k as usize % 4] }
+    let rewrites = [DistributeLists, DistributeListsBack, RewriteItems, RewriteAccounts];
+    let rewrite = *rng.choose(&rewrites).expect("not empty");
+    let changes = [AlterLists, RewriteInserted, AlterListsBack, other, rewrite];
+    Op::Schema { change: changes[k as usize % changes.len()] }
 }

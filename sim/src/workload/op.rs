@@ -153,6 +153,13 @@ pub enum SchemaChange {
     RewriteInserted,
     /// Adds a primary key to `inserted` if it has none, which moves most rows to another bucket.
     KeyInserted,
+    /// Distributes `lists` by its groups, so that a global index enforces its primary key.
+    /// `DistributeListsBack` distributes it by that key.
+    DistributeLists,
+    DistributeListsBack,
+    /// Rewrites `items`, whose writers exchange the values of its unique column.
+    RewriteItems,
+    RewriteAccounts,
 }
 
 /// A write after which a row of `parents` can get children, or be removed.

@@ -508,6 +508,10 @@ fn schema(change: SchemaChange) -> &'static str {
         SchemaChange::AlterLists => "ALTER TABLE lists ADD COLUMN IF NOT EXISTS note TEXT",
         SchemaChange::RewriteInserted => "ALTER TABLE inserted ALTER id TYPE BIGINT USING id + 0",
         SchemaChange::KeyInserted => "ALTER TABLE inserted ADD PRIMARY KEY (id)",
+        SchemaChange::DistributeLists => "ALTER TABLE lists DISTRIBUTED BY (g)",
+        SchemaChange::DistributeListsBack => "ALTER TABLE lists DISTRIBUTED BY (id)",
+        SchemaChange::RewriteItems => "ALTER TABLE items ALTER u TYPE BIGINT USING u + 0",
+        SchemaChange::RewriteAccounts => "ALTER TABLE accounts ALTER v TYPE BIGINT USING v + 0",
         SchemaChange::AlterListsBack => "ALTER TABLE lists DROP COLUMN IF EXISTS note",
     }
 }

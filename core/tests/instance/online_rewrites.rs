@@ -1,0 +1,212 @@
+//! Tests of rewrites and new unique indexes that run while writers continue.
+
+use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
+
+use super::memory_limit::set_memory;
+use super::world::{audit, change_limits, cluster_of};
+use super::*;
+
+const DDL: ConnId = ConnId(7);
+const WRITER: ConnId = ConnId(8);
+const IDLE: ConnId = ConnId(9);
+const ROWS: u64 = 300;
+const COLUMNS: &str = "id int primary key, tenant int not null, k int, pad text";
+const DIFFERENCES: &str = "select 'differ ' || count(*) || '.' from (
+    (select id::int, tenant, k::int from t except all select id, tenant, k from mirror) union all
+    (select id, tenant, k from mirror except all select id::int, tenant, k::int from t)) d";
+
+/// Returns a cluster with the table `t`, which is defined by `table`, and its copy `mirror`.
+fn cluster_with(sets: u8, factor: u8, table: &str) -> World {
+    let mut world = cluster_of(sets, factor, |limits| limits.page_rows = 16);
+    for conn in [DDL, WRITER, IDLE] {
+        world.connect(0, conn);
+    }
+    let setup = format!(
+        "create table t ({COLUMNS}) {table}; create table mirror ({COLUMNS});
+         insert into mirror select g, g % 50, g, null from generate_series(1, {ROWS}) g;
+         insert into t select id, tenant, k, repeat('x', 4000) from mirror"
+    );
+    world.expect(0, DDL, &[(&setup, &format!("INSERT 0 {ROWS}"))]);
+    world
+}
+
+/// Returns the statement with this `number` of a writer that changes `t` and `mirror` alike. The
+/// values of `k` stay unique, but pass from one row to another.
+fn write(number: u64) -> String {
+    let (id, other) = (number * 37 % ROWS + 1, number * 101 % ROWS + 1);
+    let change = match number % 5 {
+        0 => format!("delete from @ where id = {id}"),
+        1 => format!("insert into @ values ({0}, 7, {0})", ROWS + number),
+        2 => format!("update @ set tenant = tenant + 1 where id = {id}"),
+        3 => format!("update @ set id = -{number} where id = {id}"),
+        _ => format!("update @ set k = {} - k where k in ({id}, {other})", id + other),
+    };
+    format!("with m as ({}) {}", change.replace('@', "mirror"), change.replace('@', "t"))
+}
+
+fn progress(world: &World) -> Option<RewriteProgress> {
+    world.state(0, |state| state.monitor.rewrites().pop())
+}
+
+/// Runs `change` beside a writer that must get no error, and calls `on_step` before each event.
+/// Returns the number of rows that the change has copied again.
+fn change_under_load(
+    world: &mut World,
+    change: &str,
+    writes: &mut u64,
+    mut on_step: impl FnMut(&mut World),
+) -> u64 {
+    let (deadline, mut rows_changed) = (world.now + 60_000 * MS, 0);
+    world.query(0, DDL, change);
+    while !world.is_ready(0, DDL) {
+        *writes += 1;
+        world.query(0, WRITER, &write(*writes));
+        while !world.is_ready(0, WRITER) {
+            assert!(world.now < deadline, "{change}: {:?}", progress(world));
+            rows_changed = rows_changed.max(progress(world).map_or(0, |of| of.rows_changed));
+            on_step(world);
+            world.step();
+        }
+        let response = world.response(0, WRITER);
+        assert!(!world.received(0, WRITER, "ERROR"), "{change}: {}: {response:?}", write(*writes));
+    }
+    rows_changed
+}
+
+/// Asserts that `t` has all writes, and that no replica keeps storage outside the catalog.
+fn assert_intact(world: &mut World) {
+    world.expect(0, IDLE, &[(DIFFERENCES, "differ 0.")]);
+    audit(world);
+    world.check_stores();
+    for at in (0..world.nodes.len()).filter(|at| world.nodes[*at].instance.is_some()) {
+        world.state(at, |state| {
+            let (shard, ring) = (state.replicas.shard.as_ref(), state.replicas.ring.as_ref());
+            let (shard, catalog) = (shard.unwrap(), &ring.unwrap().state.catalog);
+            assert!(shard.drafts().is_empty());
+            assert!(shard.store.tables().all(|table| catalog.databases.table(table.id).is_some()));
+        });
+    }
+}
+
+#[test]
+fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
+    for sets in [1, 3] {
+        let (mut world, mut writes) = (cluster_with(sets, 1, "distributed by (id)"), 0);
+        // The rows do not fit in one batch, so the change also catches up during its scan.
+        change_limits(&mut world, |limits| limits.statement_memory = 1 << 20);
+        for change in [
+            "create unique index by_k on t (k)",
+            "alter table t distributed by (tenant)",
+            "alter table t alter id type bigint",
+            "create unique index on t (tenant, k)",
+            "alter table t alter k type numeric using k + 0",
+            "alter table t set access method vinyl",
+            "alter table t drop constraint t_pkey, add primary key (tenant, id)",
+            "alter table t set access method memtx",
+            "alter table t distributed globally",
+            "alter table t distributed by (id)",
+        ] {
+            let rows_changed = change_under_load(&mut world, change, &mut writes, |_| {});
+            assert!(!world.received(0, DDL, "ERROR"), "{change}: {:?}", world.response(0, DDL));
+            assert!(rows_changed > 0, "{change} has met no write on {sets} replica sets");
+            assert_intact(&mut world);
+        }
+    }
+}
+
+#[test]
+fn open_transaction_delays_the_switch_but_no_writer() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let child = "create table child (id int primary key references t, n int)";
+    let phase = "select relid::regclass || ': ' || phase || ', ' || (tuples_done >= 300)
+                 from pg_stat_progress_rewrite";
+    world.expect(0, DDL, &[(child, "CREATE TABLE")]);
+    for (open, change) in [
+        ("insert into child values (1)", "alter table t distributed by (tenant)"),
+        ("lock table t in access share mode", "alter table t alter id type bigint"),
+    ] {
+        world.expect(0, IDLE, &[(&format!("begin; {open}; select 'open'"), "open")]);
+        world.query(0, DDL, change);
+        world.run(Duration::from_secs(2));
+        world.expect(0, WRITER, &[(phase, "t: waiting for transactions, true")]);
+        world.query(0, WRITER, &write(2));
+        world.run(Duration::from_millis(20));
+        world.assert_received(0, WRITER, "UPDATE 1");
+        assert!(!world.is_ready(0, DDL));
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (phase, "SELECT 0")]);
+        world.assert_received(0, DDL, "ALTER TABLE");
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn violation_that_is_written_during_the_change_fails_only_the_change() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    for (change, value, error) in [
+        ("create unique index on t (k)", 5, "Key (k)=(5) is duplicated"),
+        ("alter table t drop constraint t_pkey, add primary key (k)", 6, "Key (k)=(6) is dup"),
+        ("alter table t alter k type smallint", 100_000, "C22003"),
+    ] {
+        let violate = format!("begin; update t set k = {value} where id = 1");
+        world.expect(0, IDLE, &[(&violate, "UPDATE 1")]);
+        world.query(0, DDL, change);
+        world.run(Duration::from_secs(1));
+        world.expect(0, IDLE, &[("commit", "COMMIT")]);
+        world.assert_received(0, DDL, error);
+        world.expect(0, IDLE, &[("update t set k = 1 where id = 1", "UPDATE 1")]);
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn canceled_change_leaves_no_trace() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let cancel = "select pg_cancel_backend(pid) from pg_stat_progress_rewrite";
+    for change in ["alter table t distributed by (tenant)", "create unique index on t (k, id)"] {
+        world.expect(0, IDLE, &[("begin; update t set k = k where id = 1", "UPDATE 1")]);
+        world.query(0, DDL, change);
+        world.run(Duration::from_secs(1));
+        world.expect(0, WRITER, &[(cancel, "SELECT 1")]);
+        world.assert_received(0, DDL, "C57014");
+        let indexes = "select 'n' || count(*) from pg_index where indrelid = 't'::regclass";
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (indexes, "n1")]);
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn change_completes_after_a_failover_in_any_phase() {
+    let (mut world, mut writes) = (cluster_with(1, 3, "distributed by (id)"), 0);
+    let group = world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.id());
+    for (phase, key) in [
+        (RewritePhase::Copying, "tenant"),
+        (RewritePhase::CatchingUp, "id"),
+        (RewritePhase::Switching, "tenant"),
+    ] {
+        world.transfer_leadership(group, 1);
+        let change = format!("alter table t distributed by ({key})");
+        change_under_load(&mut world, &change, &mut writes, |world| {
+            let is_due = progress(world).is_some_and(|of| of.phase == phase && of.rows_copied > 0);
+            if is_due && world.nodes[1].instance.is_some() {
+                world.kill(1);
+            }
+        });
+        world.assert_received(0, DDL, "ALTER TABLE");
+        assert!(world.nodes[1].instance.is_none(), "{phase:?} was not reached");
+        world.start(1);
+        world.run(Duration::from_secs(5));
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn change_without_room_for_a_copy_is_refused_before_it_starts() {
+    let mut world = cluster_with(1, 1, "distributed by (id)");
+    let rows = "update t set pad = repeat('y', 30000)";
+    world.expect(0, DDL, &[(rows, "UPDATE 300")]);
+    let stored = world.state(0, |state| state.replicas.shard.as_ref().unwrap().store.bytes());
+    set_memory(&world, 0, stored * 3 / 2 / 85 * 100);
+    let change = "alter table t distributed by (tenant)";
+    world.expect(0, DDL, &[(change, "not enough memory to change table \"t\" online")]);
+    world.assert_received(0, DDL, "In a transaction block");
+}
