@@ -10,7 +10,8 @@ use basalt_base::format::FormatVersion;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
-use crate::function::Body;
+use crate::function::{Body, Function};
+use crate::operator::OperatorAction;
 use crate::tree::Expr;
 
 /// The first format in which tables record the format of their values.
@@ -41,12 +42,56 @@ fn is_changed_in_format_4(node: &Expr) -> bool {
     }
 }
 
-/// `right` with the smallest integer as its length.
+/// `right` with the smallest integer as its length, and the case of `İ` and of Greek letters with an
+/// iota subscript.
 fn is_changed_in_format_5(node: &Expr) -> bool {
+    if uses_simple_case_mappings(node) {
+        return true;
+    }
     let Expr::Call { function, args } = node else { return false };
     // A constant length shows whether the index is affected. It is usually a positive literal.
     let is_other_length = |length: &Expr| matches!(length, Expr::Constant { value: Datum::Int4(n), .. } if *n != i32::MIN);
     function.name == "right" && !args.last().is_some_and(is_other_length)
+}
+
+/// Returns whether the result of `node` may depend on the case of a letter outside ASCII, in a
+/// collation without case mappings of its own.
+fn uses_simple_case_mappings(node: &Expr) -> bool {
+    /// The OIDs of `lower`, `upper` and `initcap` for such a collation.
+    const CONVERSIONS: [u32; 3] = [870, 871, 872];
+    // A regular expression compares the case only of its own letters, which an escape can denote,
+    // and of the text that a back reference repeats.
+    let is_ascii_pattern = |pattern: &Expr| {
+        let Some(Datum::Text(pattern)) = pattern.as_constant() else { return false };
+        let is_code =
+            |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit() || "uUx".contains(c));
+        pattern.is_ascii() && !pattern.split('\\').skip(1).any(is_code)
+    };
+    let matches_pattern = |function: &Function| {
+        let is_substring =
+            function.name == "substring" && function.args.get(1) == Some(&SqlType::Text);
+        is_substring || function.name.contains("regex")
+    };
+    let is_label_query = |child: &&Expr| {
+        matches!(child.ty().element().unwrap_or(child.ty()), SqlType::Lquery | SqlType::Ltxtquery)
+    };
+    match node {
+        Expr::Like { input, case_insensitive: true, .. }
+        | Expr::AnyArray {
+            left: input,
+            op: OperatorAction::Like { case_insensitive: true, .. },
+            ..
+        } => input.ty().collation().is_none(),
+        Expr::Call { function, args } => {
+            CONVERSIONS.contains(&function.oid)
+                || matches_pattern(function) && !args.get(1).is_some_and(is_ascii_pattern)
+                || node.children().iter().any(is_label_query)
+        }
+        Expr::AnyArray { op: OperatorAction::Call(function), .. } => {
+            matches_pattern(function) || node.children().iter().any(is_label_query)
+        }
+        _ => false,
+    }
 }
 
 /// Returns the [`TableDef::expression_format`] of values that a cluster in `format` computes.

@@ -1,11 +1,29 @@
-//! Character classes and hashes that do not depend on a locale.
+//! Character classes, case mappings and hashes that do not depend on a locale.
+//!
+//! The case mappings are Unicode's *simple* ones, which replace one character with one other, as the
+//! C library does. All functions and operators without an ICU collation use them.
 
 use basalt_fiber::preemption::Charging;
-use unicode_normalization::char::is_combining_mark;
+pub use unicode_normalization::char::is_combining_mark;
 
 /// Returns the lowercase form of `c`, which is always a single character.
 pub fn lowercase_char(c: char) -> char {
+    // Only `İ` has a longer full mapping, which adds a combining dot to the simple one.
     c.to_lowercase().next().unwrap_or(c)
+}
+
+/// Returns the uppercase form of `c`, or `c` itself if that is no single character, as for `ß`.
+pub fn uppercase_char(c: char) -> char {
+    // The full mapping turns a Greek iota subscript into a letter, but the simple one keeps it.
+    let distance = match c {
+        '\u{1F80}'..='\u{1F87}' | '\u{1F90}'..='\u{1F97}' | '\u{1FA0}'..='\u{1FA7}' => 8,
+        'ᾳ' | 'ῃ' | 'ῳ' => 9,
+        _ => {
+            let mut full = c.to_uppercase();
+            return if full.len() == 1 { full.next().unwrap_or(c) } else { c };
+        }
+    };
+    char::from_u32(u32::from(c) + distance).unwrap_or(c)
 }
 
 /// Converts `text` to lowercase, one character at a time and without regard to its neighbors.

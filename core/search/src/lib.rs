@@ -47,5 +47,5 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use characters::lowercase;
+pub use characters::{is_combining_mark, lowercase, lowercase_char, uppercase_char};
 pub use error::{Budget, Error, Result};

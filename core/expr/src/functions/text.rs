@@ -1,12 +1,13 @@
 //! String and `bytea` functions: substrings, concatenation, searching and padding.
 //!
 //! Positions count characters from 1. As in PostgreSQL, case conversion maps one character at a
-//! time, so a character whose other case has several characters is left unchanged.
+//! time, with the [simple mappings](lowercase_char) of Unicode.
 
 use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{Charging, charge};
+use basalt_search::{lowercase_char, uppercase_char};
 use basalt_types::numeric::out_of_range;
 use basalt_types::{Datum, SqlType};
 use unicode_normalization::UnicodeNormalization;
@@ -116,20 +117,13 @@ fn normalize(args: &[Datum]) -> SqlResult<String> {
     Ok(normalized)
 }
 
-fn single_char_or(mut mapped: impl Iterator<Item = char>, original: char) -> char {
-    match (mapped.next(), mapped.next()) {
-        (Some(only), None) => only,
-        _ => original,
-    }
-}
-
 /// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
     if s.is_ascii() {
         charge(s.len() / 8);
         return s.to_ascii_lowercase();
     }
-    s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_lowercase(), c)).collect()
+    s.chars().charging(CASE_STEPS).map(lowercase_char).collect()
 }
 
 pub(crate) fn upper(s: &str) -> String {
@@ -137,23 +131,27 @@ pub(crate) fn upper(s: &str) -> String {
         charge(s.len() / 8);
         return s.to_ascii_uppercase();
     }
-    s.chars().charging(CASE_STEPS).map(|c| single_char_or(c.to_uppercase(), c)).collect()
+    s.chars().charging(CASE_STEPS).map(uppercase_char).collect()
 }
 
 fn initcap(s: &str) -> String {
+    capitalize_words(s, lowercase_char, uppercase_char)
+}
+
+/// Applies `upper` to the first character of each run of letters and digits in `s`, and `lower` to
+/// the other characters of the run.
+pub(super) fn capitalize_words(
+    s: &str,
+    lower: fn(char) -> char,
+    upper: fn(char) -> char,
+) -> String {
     let mut in_word = false;
-    s.chars()
-        .charging(CASE_STEPS)
-        .map(|c| {
-            let cased = if in_word {
-                single_char_or(c.to_lowercase(), c)
-            } else {
-                single_char_or(c.to_uppercase(), c)
-            };
-            in_word = c.is_alphanumeric();
-            cased
-        })
-        .collect()
+    let convert = |c: char| {
+        let cased = if in_word { lower(c) } else { upper(c) };
+        in_word = c.is_alphanumeric();
+        cased
+    };
+    s.chars().charging(CASE_STEPS).map(convert).collect()
 }
 
 /// Returns the first argument without trailing blanks, which do not count toward the length of a

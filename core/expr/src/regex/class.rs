@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use basalt_search::{lowercase_char, uppercase_char};
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
 
 /// The named classes of bracket expressions (`[:alpha:]`), in the syntax of `regex-syntax`.
@@ -52,9 +53,7 @@ fn fold_case(mut class: ClassUnicode) -> ClassUnicode {
         class.ranges().iter().filter(|range| range.len() == 1).map(|range| range.start()).collect();
     if singles.len() == class.ranges().len() {
         for c in singles {
-            let text = c.encode_utf8(&mut [0; 4]).to_owned();
-            let (lower, upper) = (crate::functions::lower(&text), crate::functions::upper(&text));
-            for other in lower.chars().chain(upper.chars()) {
+            for other in [lowercase_char(c), uppercase_char(c)] {
                 class.push(ClassUnicodeRange::new(other, other));
             }
         }
@@ -96,7 +95,7 @@ impl CaseFolding {
         match self {
             CaseFolding::None => a == b,
             CaseFolding::Ascii => a.eq_ignore_ascii_case(&b),
-            CaseFolding::Unicode => a.to_lowercase().eq(b.to_lowercase()),
+            CaseFolding::Unicode => lowercase_char(a) == lowercase_char(b),
         }
     }
 }

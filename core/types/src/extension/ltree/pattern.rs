@@ -44,7 +44,7 @@ impl<'t> Word<'t> {
     pub fn matches(&self, label: &str) -> bool {
         charge(10 + (label.len() + self.text.len()) / 4);
         let (own, label): (Cow<'_, str>, Cow<'_, str>) = if self.ignores_case {
-            (self.text.to_lowercase().into(), label.to_lowercase().into())
+            (basalt_search::lowercase(self.text).into(), basalt_search::lowercase(label).into())
         } else {
             (self.text.into(), label.into())
         };
