@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::format::FormatRange;
-use basalt_base::limits;
+use basalt_base::{SqlResult, limits};
 use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
 use basalt_cluster::health::Machine;
 use basalt_cluster::parameters::DEGRADED_WRITES;
@@ -14,6 +14,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
 use basalt_session::settings::InstanceSettings;
 use basalt_shard::TURN_ROWS;
+use basalt_types::collation::{DatabaseLocale, LOCALES_SINCE, LocaleOptions};
 use serde::{Deserialize, Serialize};
 
 /// The configuration of one instance, as given to `basalt run`.
@@ -45,6 +46,9 @@ pub struct Config {
     /// Used when bootstrapping a cluster. A joining arbiter also uses `degraded_writes`.
     #[serde(default)]
     pub parameters: BTreeMap<String, String>,
+    /// The locale of the databases of a cluster that this instance bootstraps.
+    #[serde(default)]
+    pub locale: InitialLocale,
     /// The instance's failure domain labels. Keys are uppercase.
     pub failure_domain: BTreeMap<String, String>,
     /// The formats of the release that the instance runs. Only tests set other than the default.
@@ -69,6 +73,31 @@ pub struct Host {
     pub has_tls: bool,
 }
 
+/// The locale of a new cluster, in the terms of `CREATE DATABASE`. The default sorts by bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InitialLocale {
+    pub lc_collate: Option<String>,
+    pub lc_ctype: Option<String>,
+    pub icu_locale: Option<String>,
+}
+
+impl InitialLocale {
+    /// Returns the locale with these names, or the error of `CREATE DATABASE` for an invalid one.
+    pub fn resolve(&self) -> SqlResult<DatabaseLocale> {
+        let InitialLocale { lc_collate, lc_ctype, icu_locale } = self.clone();
+        let uses_icu = Some(icu_locale.is_some());
+        let options = LocaleOptions {
+            lc_collate,
+            lc_ctype,
+            icu_locale,
+            uses_icu,
+            ..LocaleOptions::default()
+        };
+        options.apply(&DatabaseLocale::default())
+    }
+}
+
 impl Config {
     /// Returns the properties that `SHOW` displays.
     pub fn settings(&self) -> InstanceSettings {
@@ -85,6 +114,15 @@ impl Config {
             own.bucket_count.get_or_insert(self.limits.buckets);
         }
         tiers
+    }
+
+    /// Returns the locale of a cluster that this instance bootstraps.
+    pub fn bootstrap_locale(&self) -> DatabaseLocale {
+        // A test can configure an instance to act as the previous release, which has no locales.
+        if self.formats.newest < LOCALES_SINCE {
+            return DatabaseLocale::default();
+        }
+        self.locale.resolve().expect("the locale was checked when the configuration was read")
     }
 
     /// Returns the operator's choices about copies of rows.

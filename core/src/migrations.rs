@@ -163,7 +163,7 @@ async fn reindex(instance: &InstanceHandle, id: TableId) -> SqlResult<()> {
     let user: Arc<str> = catalog.users.name(ADMIN).into();
     let mut settings = Settings::new(&LoginInfo { user: &user, superuser: true });
     settings.set_startup("lock_timeout", LOCK_TIMEOUT)?;
-    settings.set_ctype(databases.ctype(database));
+    settings.set_locale(databases.locale(database));
     let mut values = session_values(&user, 0, settings.text_style());
     values.database = databases.name(database).into();
     let memory = engine.detached_budget(&catalog, ADMIN, &user);

@@ -596,6 +596,7 @@ impl RunArguments {
             overrides: self.overrides.clone(),
             environment,
             file,
+            process_locale: crate::settings::process_locale(|name| std::env::var(name).ok()),
         })
     }
 }

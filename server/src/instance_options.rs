@@ -184,6 +184,7 @@ fn instance_options(
                 .init_degraded_writes
                 .map(|value| (DEGRADED_WRITES.to_owned(), value.to_string())),
         ),
+        locale: options.locale.clone(),
         failure_domain: failure_domain(options),
         formats: supported_formats()?,
         access_rules: None,

@@ -315,6 +315,7 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
         has_default_factor: false,
+        locale: Default::default(),
         // A plan that has homes enables them in its setup.
         parameters: [
             ("default_placement".into(), "sharded".into()),

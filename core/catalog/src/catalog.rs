@@ -16,7 +16,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId, Wire,
 };
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
@@ -125,9 +125,9 @@ impl Catalog {
         self.databases.name(self.database_id())
     }
 
-    /// Returns the character classification of this catalog's database.
-    pub fn ctype(&self) -> Ctype {
-        self.databases.ctype(self.database_id())
+    /// Returns the locale of this catalog's database.
+    pub fn locale(&self) -> DatabaseLocale {
+        self.databases.locale(self.database_id())
     }
 
     /// Iterates over the plugins of this catalog's database, with their names.

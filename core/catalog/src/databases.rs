@@ -11,7 +11,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp, UserId, Wire, wire_struct,
 };
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::schema::TableRef;
 
@@ -72,8 +72,8 @@ pub struct DatabaseDef {
     pub allows_connections: bool,
     /// The maximum number of concurrent sessions in the cluster, or -1 for no limit.
     pub connection_limit: i32,
-    /// Never changes, because stored expressions have been bound with it.
-    pub ctype: Ctype,
+    /// Never changes, because columns and stored expressions have been bound with it.
+    pub locale: DatabaseLocale,
     /// The restore that is still loading the database's rows, if any.
     pub restore: Option<Arc<DatabaseRestore>>,
 }
@@ -116,7 +116,7 @@ impl DatabaseDef {
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
-            ctype: Ctype::default(),
+            locale: DatabaseLocale::default(),
             restore: None,
         }
     }
@@ -208,9 +208,22 @@ impl Databases {
         self.get(id).map_or("", |def| &def.name)
     }
 
-    /// Returns the character classification of a database, or the default if it does not exist.
-    pub fn ctype(&self, id: DatabaseId) -> Ctype {
-        self.get(id).map(|def| def.ctype).unwrap_or_default()
+    /// Returns the locale of a database, or the default if it does not exist.
+    pub fn locale(&self, id: DatabaseId) -> DatabaseLocale {
+        self.get(id).map(|def| def.locale.clone()).unwrap_or_default()
+    }
+
+    /// Returns the locale with which the cluster was created.
+    pub(crate) fn initial_locale(&self) -> DatabaseLocale {
+        self.locale(TEMPLATE0)
+    }
+
+    /// Gives `locale` to all databases of a new cluster.
+    pub fn set_initial_locale(&mut self, locale: &DatabaseLocale) {
+        assert_eq!(self.relation_count(), 0, "the locale of a database with tables is fixed");
+        for def in Vec::from_iter(self.iter().cloned()) {
+            self.alter(&DatabaseDef { locale: locale.clone(), ..def });
+        }
     }
 
     /// Iterates over all databases in OID order.
@@ -377,8 +390,7 @@ wire_struct!(DatabaseDef {
     is_template,
     allows_connections,
     connection_limit,
-    #[since(2)]
-    ctype,
+    locale,
     #[since(4)]
     restore
 });

@@ -466,6 +466,7 @@ impl RingState {
             let admin = User { verifier: bootstrap.admin.clone(), ..admin.clone() };
             Arc::make_mut(&mut state.catalog).users.put(admin);
         }
+        Arc::make_mut(&mut state.catalog).databases.set_initial_locale(&bootstrap.locale);
         for (key, value) in &bootstrap.parameters {
             state.set_config(key, "", Some(value))?;
         }

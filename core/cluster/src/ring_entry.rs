@@ -38,6 +38,8 @@ pub struct Bootstrap {
     pub at: Wall,
     /// The cluster-wide parameters that do not start with their default values.
     pub parameters: BTreeMap<String, String>,
+    /// The locale of the initial databases.
+    pub locale: basalt_types::collation::DatabaseLocale,
 }
 
 /// An entry in the ring's log: one change to the topology, catalog, roles or configuration.
@@ -472,5 +474,7 @@ wire_struct!(Bootstrap {
     instance,
     admin,
     at,
-    parameters
+    parameters,
+    #[since(5)]
+    locale
 });

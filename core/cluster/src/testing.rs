@@ -29,6 +29,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
     let bootstrap = Box::new(Bootstrap {
         cluster_uuid: uuid(1),
         cluster_name: "demo".into(),
+        locale: Default::default(),
         version: FormatVersion::BASE,
         tiers: [("default".into(), tier)].into(),
         replicaset: ReplicasetSeed {

@@ -468,7 +468,9 @@ impl Deparser<'_> {
         // Values compared with a `varchar` have that type too, and their array is cast as a whole.
         let is_varchar = ty.uncollated() == SqlType::Varchar;
         let texts = list.iter().map(|value| match value {
-            Expr::Constant { value, ty: SqlType::Text } if is_varchar => Some(value),
+            Expr::Constant { value, ty } if is_varchar && ty.uncollated() == SqlType::Text => {
+                Some(value)
+            }
             _ => None,
         });
         let array = match texts.collect::<Option<Vec<&Datum>>>() {

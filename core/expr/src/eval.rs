@@ -33,7 +33,7 @@ impl Expr {
             Expr::Param { index, .. } => param(*index, context),
             Expr::Call { function, args } => call(function, args, row, context),
             Expr::Compare { op, left, right } => {
-                let order = order_operands(left, right, row, context)?;
+                let order = order_operands(*op, left, right, row, context)?;
                 Ok(order.map_or(Datum::Null, |order| Datum::Bool(op.holds(order))))
             }
             Expr::Cast { input, ty, typmod, .. } if cast::is_integer_to_bits(input.ty(), *ty) => {
@@ -71,7 +71,7 @@ impl Expr {
             Expr::IsDistinct { left, right, negated } => {
                 let (a, b) = (left.eval(row, context)?, right.eval(row, context)?);
                 let distinct = match (a.is_null(), b.is_null()) {
-                    (false, false) => order(left, right, &a, &b, context)?.is_ne(),
+                    (false, false) => !are_equal(left, right, &a, &b, context)?,
                     (a_null, b_null) => a_null != b_null,
                 };
                 Ok(Datum::Bool(distinct != *negated))
@@ -95,8 +95,7 @@ impl Expr {
             }
             Expr::NullIf { left, right } => {
                 let (a, b) = (left.eval(row, context)?, right.eval(row, context)?);
-                let same =
-                    !a.is_null() && !b.is_null() && order(left, right, &a, &b, context)?.is_eq();
+                let same = !a.is_null() && !b.is_null() && are_equal(left, right, &a, &b, context)?;
                 Ok(if same { Datum::Null } else { a })
             }
             Expr::Greatest { args, ty } => {
@@ -111,6 +110,8 @@ impl Expr {
                 let value = left.eval(row, context)?;
                 let elements = array.eval(row, context)?;
                 let ty = compare::common_type(left.ty(), array.ty().element().unwrap_or(left.ty()));
+                let ty =
+                    if let OperatorAction::Compare(op) = op { compared_type(*op, ty) } else { ty };
                 if let Datum::Array(elements) = &elements {
                     let sorted = &context.regex_cache.contents().sorted_arrays;
                     if *op
@@ -200,7 +201,7 @@ impl Expr {
         let operands = match self {
             Expr::And(operands) => operands,
             Expr::Compare { op, left, right } => {
-                let order = order_operands(left, right, row, context)?;
+                let order = order_operands(*op, left, right, row, context)?;
                 return Ok(order.is_some_and(|order| op.holds(order)));
             }
             _ => return Ok(matches!(self.eval(row, context)?, Datum::Bool(true))),
@@ -262,10 +263,7 @@ impl Pattern<'_> {
         let work = context.budget;
         work.charge((text.len() + pattern.len()) as u64)?;
         let matched = if self.form.case_insensitive {
-            let lower = |text: &str| match ty.collation() {
-                Some(collation) => CaseRules::of(collation).lower(text),
-                None => functions::lower(text),
-            };
+            let lower = |text: &str| CaseRules::of(ty.collation()).lower(text);
             let (text, pattern) = work.track(|| Ok((lower(text), lower(pattern))))?;
             like::matches(&text, &pattern, self.escape, work)?
         } else {
@@ -288,8 +286,10 @@ fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
     }
 }
 
-/// Evaluates `left` and `right` and compares their values. Returns `None` if either is NULL.
+/// Evaluates `left` and `right` and compares their values for `op`. Returns `None` if either is
+/// NULL.
 fn order_operands(
+    op: CompareOp,
     left: &Expr,
     right: &Expr,
     row: &dyn ColumnSource,
@@ -306,20 +306,32 @@ fn order_operands(
     if a.is_null() || b.is_null() {
         return Ok(None);
     }
-    order(left, right, a, b, context).map(Some)
+    let ty = compare::common_type(left.ty(), right.ty());
+    compare_values(compared_type(op, ty), a, b, context).map(Some)
 }
 
-/// Compares the non-NULL values `a` of `left` and `b` of `right` by the ordering of their common
+/// Returns the type whose order decides `op` for operands of the type `ty`. A test for equality
+/// needs no ICU rules, which are many times slower than comparing bytes.
+#[inline]
+fn compared_type(op: CompareOp, ty: SqlType) -> SqlType {
+    match ty {
+        SqlType::Collated(_) if matches!(op, CompareOp::Eq | CompareOp::Ne) => ty.equality_type(),
+        _ => ty,
+    }
+}
+
+/// Returns whether the non-NULL values `a` of `left` and `b` of `right` are equal in their common
 /// type.
 #[inline]
-fn order(
+fn are_equal(
     left: &Expr,
     right: &Expr,
     a: &Datum,
     b: &Datum,
     context: &EvalContext,
-) -> SqlResult<Ordering> {
-    compare_values(compare::common_type(left.ty(), right.ty()), a, b, context)
+) -> SqlResult<bool> {
+    let ty = compare::common_type(left.ty(), right.ty()).equality_type();
+    compare_values(ty, a, b, context).map(Ordering::is_eq)
 }
 
 /// Compares two non-NULL values of the type `ty`, and charges for large ones.
@@ -340,6 +352,9 @@ fn call(
     row: &dyn ColumnSource,
     context: &EvalContext,
 ) -> SqlResult<Datum> {
+    if let Some(ty) = functions::array::searched_type(function, args) {
+        return search_array(function, ty, args, row, context);
+    }
     // Calls with up to two arguments avoid a heap allocation.
     match args {
         [] => apply(function, &[], context),
@@ -356,6 +371,27 @@ fn call(
             apply(function, &values, context)
         }
     }
+}
+
+/// Calls `function`, which compares the elements of an array, for elements of the collated type `ty`.
+#[cold]
+fn search_array(
+    function: &Function,
+    ty: SqlType,
+    args: &[Expr],
+    row: &dyn ColumnSource,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let values = args.iter().map(|arg| arg.eval(row, context)).collect::<SqlResult<Vec<_>>>()?;
+    if function.strict && values.iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let steps = values.iter().map(step_budget::value_steps).sum();
+    context.budget.charge(steps)?;
+    let search = || functions::array::search(function.oid, ty, &values);
+    let value = context.budget.track_call(steps, search)?;
+    step_budget::check_size(&value)?;
+    context.budget.charge_result(&value).map(|()| value)
 }
 
 /// Casts `value`, charging the step budget. Fails if the input or result exceeds the maximum value
@@ -492,7 +528,7 @@ fn in_list(
         let other = candidate.eval(row, context)?;
         if other.is_null() {
             saw_null = true;
-        } else if order(input, candidate, &value, &other, context)?.is_eq() {
+        } else if are_equal(input, candidate, &value, &other, context)? {
             return Ok(Datum::Bool(!negated));
         }
     }

@@ -83,6 +83,7 @@ pub use aggregate::accumulator::Accumulator;
 pub use cast::CastContext;
 pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, SessionValues};
 pub use function::{Function, Volatility};
+pub use functions::collated_case::CaseRules;
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::extensions::strategies as extension_strategies;
 pub use functions::hash::{is_partition_hashable, partition_hash};

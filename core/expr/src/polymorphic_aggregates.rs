@@ -17,7 +17,7 @@ impl Aggregate {
     pub(crate) fn for_arguments(&'static self, given: &[SqlType]) -> Option<Entry<Aggregate>> {
         let mut pairs = self.args.iter().zip(given);
         let input = pairs.find(|(declared, given)| {
-            declared.is_polymorphic() || declared.is_collatable() && given.collation().is_some()
+            declared.is_polymorphic() || declared.collated_like(**given) != **declared
         });
         input.map_or(Some(self.into()), |(_, input)| self.specialize(*input))
     }

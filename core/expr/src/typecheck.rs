@@ -21,7 +21,7 @@ pub(crate) use json::untyped_argument_error;
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, limits};
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typmod as modifier};
 
@@ -93,8 +93,8 @@ pub struct ExprBuilder {
     copied_nodes: usize,
     /// The string literals of a text that is about to be stored in the catalog.
     tracked: Vec<tracked_literals::TrackedLiteral>,
-    /// The character classification of the default collation.
-    pub ctype: Ctype,
+    /// The locale of the database, which defines the default collation.
+    pub locale: DatabaseLocale,
     /// The format of the cluster. Functions and types of a newer format are refused.
     pub cluster_format: FormatVersion,
     /// The extensions whose functions and operators exist.
@@ -160,7 +160,8 @@ impl ExprBuilder {
     /// (LIKE, NOT LIKE, ILIKE and NOT ILIKE).
     pub fn binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
         let locale = self.derive_locale([&left, &right])?;
-        locale.apply(self.uncollated_binary(name, left, right)?)
+        let operation = self.uncollated_binary(name, left, right)?;
+        self.apply_locale(operation, locale)
     }
 
     fn uncollated_binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
@@ -294,7 +295,8 @@ impl ExprBuilder {
             return collations::collation_for(arg);
         }
         let locale = self.derive_locale(&args)?;
-        locale.apply(self.uncollated_call(name, args)?)
+        let call = self.uncollated_call(name, args)?;
+        self.apply_locale(call, locale)
     }
 
     fn uncollated_call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
@@ -494,7 +496,7 @@ impl ExprBuilder {
         context: CastContext,
     ) -> SqlResult<Expr> {
         let coerced = self.coerce_uncollated(expr, ty.uncollated(), typmod, context)?;
-        Ok(coerced.with_collation(ty.collation()))
+        Ok(collations::relabeled(coerced, ty.collation()))
     }
 
     /// Implements [`Self::coerce`], except that the result may have any collation.
@@ -612,6 +614,9 @@ impl ExprBuilder {
     pub fn unify(&mut self, construct: &str, exprs: &mut [&mut Expr]) -> SqlResult<SqlType> {
         let types: Vec<SqlType> = exprs.iter().map(|e| e.ty()).collect();
         let collation = collations::derive(exprs.iter().map(|expr| &**expr))?;
+        // Operands that have the default collation keep it, and so need no conversion.
+        let collation = collation
+            .or_else(|| types.iter().find_map(|ty| ty.collation().filter(|of| of.is_default())));
         let common = overload::common_type(construct, &types)?.with_collation(collation);
         for slot in exprs {
             let from = slot.ty();
@@ -673,7 +678,7 @@ impl ExprBuilder {
         let collation = collations::derive([&left, &right])?;
         let (left, right) = self.equal_operands(left, right)?;
         let (left, right) = (Box::new(left), Box::new(right));
-        collations::apply(Expr::IsDistinct { left, right, negated }, collation)
+        self.apply_collation(Expr::IsDistinct { left, right, negated }, collation)
     }
 
     /// Builds `CASE [operand] WHEN … THEN … ELSE … END`.
@@ -726,7 +731,10 @@ impl ExprBuilder {
         if left.ty().uncollated() == SqlType::Varchar {
             left = self.coerce(left, SqlType::Text, -1, CastContext::Implicit)?;
         }
-        collations::apply(Expr::NullIf { left: Box::new(left), right: Box::new(right) }, collation)
+        self.apply_collation(
+            Expr::NullIf { left: Box::new(left), right: Box::new(right) },
+            collation,
+        )
     }
 
     pub fn greatest(&mut self, mut args: Vec<Expr>) -> SqlResult<Expr> {
@@ -740,7 +748,11 @@ impl ExprBuilder {
     }
 
     fn unify_ordered(&mut self, construct: &str, args: &mut [Expr]) -> SqlResult<SqlType> {
-        let ty = self.unify_all(construct, args)?;
+        let mut ty = self.unify_all(construct, args)?;
+        if ty.collation().is_none() {
+            ty = ty.with_collation(self.default_order(args.iter()));
+            args.iter_mut().for_each(|arg| *arg = take(arg).with_collation(ty.collation()));
+        }
         collations::check_determinate(ty.collation(), "string comparison")?;
         if !basalt_types::memcomparable::is_orderable(ty) {
             return Err(basalt_types::memcomparable::not_orderable(ty));
@@ -776,7 +788,7 @@ impl ExprBuilder {
             .into_iter()
             .map(|e| self.coerce_argument(e, operator.right))
             .collect::<SqlResult<Vec<Expr>>>()?;
-        collations::apply(Expr::InList { input: Box::new(input), list, negated }, collation)
+        self.apply_collation(Expr::InList { input: Box::new(input), list, negated }, collation)
     }
 
     /// Builds `input IN (list)` as an OR of equalities, resolving the `=` operator separately for
@@ -819,7 +831,7 @@ impl ExprBuilder {
                 OperatorAction::Like { case_insensitive: true, .. }
             ),
         };
-        locale.apply(like)
+        self.apply_locale(like, locale)
     }
 
     /// Builds `left op ANY (array)`, or `left op ALL (array)` if `all` is set.
@@ -852,7 +864,7 @@ impl ExprBuilder {
             self.coerce(array, ty, -1, CastContext::Implicit)?
         };
         let (left, array) = (Box::new(left), Box::new(array));
-        locale.apply(Expr::AnyArray { left, op: operator.action, array, all })
+        self.apply_locale(Expr::AnyArray { left, op: operator.action, array, all }, locale)
     }
 
     /// Builds `ARRAY[elements]`. Fails with 42P18 if there are no elements, because an empty array

@@ -1,6 +1,6 @@
 //! The syntax trees of `CREATE DATABASE`, `ALTER DATABASE` and `DROP DATABASE`.
 
-use basalt_types::collation::Ctype;
+use basalt_types::collation::LocaleOptions;
 
 use crate::ast::RoleName;
 
@@ -31,7 +31,7 @@ pub enum DatabaseChange {
 pub struct DatabaseOptions {
     pub owner: Option<String>,
     pub template: Option<String>,
-    pub ctype: Option<Ctype>,
+    pub locale: LocaleOptions,
     pub is_template: Option<bool>,
     pub allows_connections: Option<bool>,
     pub connection_limit: Option<i32>,

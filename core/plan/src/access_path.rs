@@ -19,7 +19,7 @@ use super::physical::{Access, Buckets};
 use crate::ColumnSet;
 use crate::cost::{self, Estimate, PlannerSettings};
 use crate::inverted_search::Searchable;
-use crate::normalize::normalize;
+use crate::normalize::{expose_collated_columns, normalize};
 use crate::selectivity::{
     ColumnProfile, KnownValues, SEARCH, SMALL_TABLE_ROWS, Selectivity, TableProfile,
 };
@@ -127,6 +127,15 @@ impl StoredExpr {
                 return None;
             }
             let (value, predicate) = split_guard(value);
+            // A query gives a computed string the default collation only where it compares it.
+            let value = match value {
+                Expr::Collate { input, ty, explicit: false }
+                    if ty.declared_collation().is_none() && input.ty().collation().is_none() =>
+                {
+                    *input
+                }
+                value => value,
+            };
             let has_key = |def: &&IndexDef| key_columns(def).contains(&(index as ColumnIndex));
             let guard = match predicate {
                 Some(_) => Some(table.indexes.iter().find(has_key)?.predicate()?),
@@ -154,7 +163,9 @@ impl StoredExpr {
     fn replace_in(&self, expr: &mut Expr) {
         expr.rewrite(&mut |part| {
             if self.matches(part) {
-                *part = self.column.clone();
+                *part = self.column.clone().with_collation(part.ty().collation());
+            } else {
+                expose_collated_columns(part);
             }
         });
     }

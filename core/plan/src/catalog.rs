@@ -9,7 +9,7 @@ use basalt_catalog::published_tables::RowChange;
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::SqlType;
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -146,9 +146,9 @@ pub trait Catalog {
     fn database_name(&self) -> &str {
         basalt_catalog::databases::DEFAULT_NAME
     }
-    /// Returns the character classification of the database.
-    fn ctype(&self) -> Ctype {
-        Ctype::default()
+    /// Returns the locale of the database.
+    fn locale(&self) -> DatabaseLocale {
+        DatabaseLocale::default()
     }
     /// Returns the stored or virtual table with this name, or `None` if no such table is available
     /// to statements.

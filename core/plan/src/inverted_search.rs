@@ -247,7 +247,9 @@ fn is_fixed(value: &Expr) -> bool {
 
 /// Returns whether an operand of type `value` has the same terms as the equal values of `column`.
 fn has_matching_terms(column: InvertedColumn, strategy: Strategy, value: SqlType) -> bool {
-    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
+    let is_text = |ty: SqlType| {
+        matches!(ty.equality_type(), SqlType::Text | SqlType::Varchar | SqlType::Name)
+    };
     match (column.class, column.ty.element().zip(value.element())) {
         (OperatorClass::Scalar, _) => crate::spans::is_key_compatible(column.ty, value),
         (OperatorClass::Elements, Some((own, other))) => {

@@ -6,10 +6,12 @@
 //! | `(a = 1) = true`, `CASE WHEN true THEN a = 1 END`, `a = coalesce(1, a)` | `a = 1` |
 //! | `lower(name::text) = 'x'`, if `name` is a `varchar` | `lower(name) = 'x'` |
 //! | `code = $1`, if `code` is a `char(n)` and `$1` a `varchar` | `code = $1::bpchar` |
+//! | `name = 'x'`, where a conversion has dropped the default collation of `name` | both with it |
 //! | `name LIKE 'a!_%' ESCAPE '!'` | `name LIKE 'a\_%'` |
 //!
 //! Every rule preserves the type and the value of its expression, even if that is NULL.
 
+use basalt_expr::CaseRules;
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr, function};
 use basalt_types::{Datum, SqlType};
@@ -22,6 +24,7 @@ pub fn normalize(mut expr: Expr) -> Expr {
     let mut has_changed = false;
     expr.rewrite(&mut |part| {
         remove_text_casts(part);
+        expose_collated_columns(part);
         add_bpchar_casts(part);
         if let Some(simpler) = simplified(part) {
             (*part, has_changed) = (simpler, true);
@@ -123,17 +126,17 @@ fn add_bpchar_casts(expr: &mut Expr) {
         return;
     }
     let operands = expr.children_mut();
-    if !operands.iter().any(|operand| operand.ty() == SqlType::Bpchar) {
+    if !operands.iter().any(|operand| operand.ty().uncollated() == SqlType::Bpchar) {
         return;
     }
     for operand in operands {
-        let ty = match operand.ty() {
+        let ty = match operand.ty().uncollated() {
             SqlType::Varchar => Some(SqlType::Bpchar),
             ty if ty.element() == Some(SqlType::Varchar) => SqlType::Bpchar.array(),
             _ => None,
         };
         if let Some(ty) = ty.filter(|_| operand.is_row_independent()) {
-            let input = Box::new(take(operand));
+            let (ty, input) = (ty.collated_like(operand.ty()), Box::new(take(operand)));
             *operand = Expr::Cast { input, ty, typmod: -1, explicit: false }.fold();
         }
     }
@@ -141,14 +144,19 @@ fn add_bpchar_casts(expr: &mut Expr) {
 
 /// Removes the casts between `varchar` and `text` from the operands that `expr` treats as `text`.
 fn remove_text_casts(expr: &mut Expr) {
-    let remove = |operand: &mut Expr| {
-        while let Expr::Cast { input, ty, typmod: -1, .. } = operand
-            && is_text(*ty)
-            && is_text(input.ty())
-            && collation(*ty) == collation(input.ty())
-        {
-            *operand = take(input);
+    fn without_casts(expr: Expr) -> Expr {
+        match expr {
+            Expr::Cast { input, ty, typmod: -1, .. } | Expr::Collate { input, ty, .. }
+                if is_text(ty) && is_text(input.ty()) =>
+            {
+                without_casts(*input)
+            }
+            expr => expr,
         }
+    }
+    let remove = |operand: &mut Expr| {
+        let collation = operand.ty().collation();
+        *operand = without_casts(take(operand)).with_collation(collation);
     };
     match expr {
         Expr::Call { function, args } => {
@@ -169,6 +177,48 @@ fn remove_text_casts(expr: &mut Expr) {
     }
 }
 
-fn collation(ty: SqlType) -> Option<impl PartialEq> {
-    if let SqlType::Collated(ty) = ty { Some(ty.collation()) } else { None }
+/// Removes the conversions of columns from the default collation to a plain type among the operands
+/// of `expr`, if its result does not depend on them. They would keep indexes from matching, and
+/// arise where a column replaces a computed string or the parameter of a function.
+pub(crate) fn expose_collated_columns(expr: &mut Expr) {
+    let hidden = |operand: &Expr| match operand {
+        Expr::Collate { input, ty, .. } if ty.collation().is_none() => {
+            input.column_position().and(input.ty().collation()).filter(|of| of.is_default())
+        }
+        _ => None,
+    };
+    let expose = |operand: &mut Expr| {
+        if let Some(collation) = hidden(operand) {
+            *operand = take(operand).with_collation(Some(collation));
+        }
+    };
+    match expr {
+        Expr::Collate { input, ty, .. } if hidden(input).is_some() => {
+            *expr = take(input).with_collation(ty.collation());
+        }
+        Expr::Compare { op: CompareOp::Eq | CompareOp::Ne, .. }
+        | Expr::AnyArray { op: OperatorAction::Compare(CompareOp::Eq | CompareOp::Ne), .. }
+        | Expr::InList { .. }
+        | Expr::IsDistinct { .. } => {
+            let mut operands = expr.children_mut();
+            if let Some(collation) = operands.iter().find_map(|operand| hidden(operand)) {
+                operands.iter_mut().for_each(|of| **of = take(of).with_collation(Some(collation)));
+            }
+        }
+        Expr::IsNull { input, .. } | Expr::Like { input, case_insensitive: false, .. } => {
+            expose(input);
+        }
+        Expr::Like { input, .. } if CaseRules::of(hidden(input)) == CaseRules::Default => {
+            expose(input);
+        }
+        // These functions neither order their arguments nor return their type.
+        Expr::Call { function, args }
+            if function.result == SqlType::Bool
+                || function.args.contains(&SqlType::Text)
+                    && function.result != function::SAME_ARRAY =>
+        {
+            args.iter_mut().for_each(expose);
+        }
+        _ => {}
+    }
 }

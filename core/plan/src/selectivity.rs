@@ -157,7 +157,7 @@ fn is_unique(table: &TableDef, column: usize) -> bool {
 fn distinct_for_type(column: &ColumnDef) -> f64 {
     /// The type modifier of `char(1)` and `varchar(1)`.
     const ONE_CHARACTER: i32 = 5;
-    match column.ty {
+    match column.ty.uncollated() {
         SqlType::Bool => 2.0,
         SqlType::Enum(ty) => ty.def().labels.len() as f64,
         SqlType::Bpchar | SqlType::Varchar if column.typmod == ONE_CHARACTER => 5.0,
@@ -500,8 +500,16 @@ impl Selectivity<'_> {
             return (!is_search).then_some(CLOSED_RANGE);
         };
         let ty = if syntax == PatternSyntax::Subnet { SqlType::Inet } else { SqlType::Text };
+        let ty = column.statistics.as_ref().map_or(ty, |of| ty.collated_like(of.ty));
         let (start, end) = syntax.bounds(&pattern);
-        let [start, end] = [start, end?].map(|bound| Expr::constant(bound, ty));
+        let end = match (&start, end?) {
+            // ICU sorts U+FFFF after all other characters.
+            (Datum::Text(prefix), _) if ty.sort_collation().is_some() => {
+                Datum::text(format!("{prefix}\u{FFFF}"))
+            }
+            (_, end) => end,
+        };
+        let [start, end] = [start, end].map(|bound| Expr::constant(bound, ty));
         let lower = vec![Bound { value: &start, is_inclusive: true }];
         let upper = vec![Bound { value: &end, is_inclusive: false }];
         Some(self.range(column, &Bounds { lower, upper }))

@@ -244,7 +244,7 @@ impl<'c> Restriction<'c> {
             Restriction::Pattern(PatternSyntax::Subnet, _) => {
                 matches!(ty, SqlType::Inet | SqlType::Cidr)
             }
-            Restriction::Pattern(..) => is_key_compatible(ty, SqlType::Text),
+            Restriction::Pattern(..) => is_key_compatible(ty.equality_type(), SqlType::Text),
         }
     }
 }

@@ -62,14 +62,15 @@ pub fn identified_key<'e>(
         _ => &[],
     };
     (0..).zip(key).filter_map(move |(position, column)| {
-        let name = match column.ty() {
+        let name = match column.ty().equality_type() {
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => "row_identifier_int8",
             SqlType::Text | SqlType::Varchar => "row_identifier_text",
             SqlType::Uuid => "row_identifier_uuid",
             _ => return None,
         };
         let args = vec![identifier.clone(), Expr::constant(Datum::Int4(position), SqlType::Int4)];
-        Some((column, Expr::Call { function: function::named(name).next()?.into(), args }))
+        let value = Expr::Call { function: function::named(name).next()?.into(), args };
+        Some((column, value.with_collation(column.ty().collation())))
     })
 }
 

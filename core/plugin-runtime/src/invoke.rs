@@ -59,7 +59,7 @@ pub fn new_context(
     // New objects are created in the first schema.
     let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
     let mut values = session_values(&name, 0, settings.text_style());
-    settings.set_ctype(catalog.databases.ctype(database));
+    settings.set_locale(catalog.databases.locale(database));
     values.database = catalog.databases.name(database).into();
     settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
     let memory = manager.engine.detached_budget(catalog, role.id, &name);

@@ -223,7 +223,10 @@ impl RowSink for ValueSink<'_> {
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         for (column, at) in self.columns.iter().zip(columns.iter().map(|at| usize::from(*at))) {
             let raw = if row.has_bytes(at) { row.raw(at)? } else { None };
-            let is_text = matches!(column.ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar);
+            let is_text = matches!(
+                column.ty.uncollated(),
+                SqlType::Text | SqlType::Varchar | SqlType::Bpchar
+            );
             // Strings are stored as they are, which saves a copy.
             let value = match raw.filter(|_| is_text).map(str::from_utf8) {
                 Some(Ok(text)) => Value::Text(text.to_owned()),

@@ -101,8 +101,8 @@ impl RoutineContext<'_> {
     /// Runs the function of a trigger.
     pub(crate) fn call_trigger(&mut self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
         if [VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN].contains(&call.trigger.function) {
-            let ctype = self.context.settings.borrow().ctype();
-            return crate::vector_trigger::update_vector(call, ctype, self).map(Some);
+            let locale = self.context.settings.borrow().locale().clone();
+            return crate::vector_trigger::update_vector(call, locale, self).map(Some);
         }
         // The plans of a trigger function depend on the row type.
         let Routine { def, program, .. } =

@@ -10,15 +10,15 @@ use basalt_exec::procedural::TriggerCall;
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::{Expr, ExprBuilder};
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::trigger::TriggerTiming;
 use basalt_types::{Datum, SqlType, quote_literal, text_search};
 
-/// Returns the new row of `call` with its vector computed, in a database with `ctype`. `runner`
+/// Returns the new row of `call` with its vector computed, in a database with `locale`. `runner`
 /// runs the query that applies a user-defined configuration.
 pub(crate) fn update_vector(
     call: &TriggerCall<'_>,
-    ctype: Ctype,
+    locale: DatabaseLocale,
     runner: &mut impl SqlRunner,
 ) -> SqlResult<Vec<Datum>> {
     let misuse = |reason: &str| SqlError::internal(format!("tsvector_update_trigger: {reason}"));
@@ -57,7 +57,7 @@ pub(crate) fn update_vector(
         Expr::constant(text, SqlType::Text),
     ];
     let mut builder = ExprBuilder::default();
-    builder.ctype = ctype;
+    builder.locale = locale;
     let vector = builder.call("to_tsvector", args)?;
     row[target] = with_detached_context(STEPS_MAX, |context| vector.eval(&NoRow, context))?;
     Ok(row)

@@ -184,6 +184,7 @@ impl World {
             formats: Default::default(),
             replication_factor: 1,
             has_default_factor: false,
+            locale: Default::default(),
             // Most tests are about distribution, so their plain tables must not stay together.
             parameters: [
                 ("default_placement".into(), "sharded".into()),

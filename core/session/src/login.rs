@@ -183,7 +183,7 @@ pub struct Credentials {
 pub struct SessionDatabase {
     pub id: DatabaseId,
     pub name: Arc<str>,
-    pub ctype: basalt_types::collation::Ctype,
+    pub locale: basalt_types::collation::DatabaseLocale,
     /// The defaults for the database and the user, as name-value pairs like those in the startup
     /// packet.
     pub settings: Vec<(String, String)>,

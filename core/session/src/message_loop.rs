@@ -98,7 +98,7 @@ impl<E: Engine> Session<E> {
         let AuthenticatedClient { user, startup, credentials, .. } = login;
         let superuser = credentials.superuser;
         let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
-        settings.set_ctype(database.ctype);
+        settings.set_locale(database.locale.clone());
         settings.set_cluster_format(engine.cluster_format());
         if let Some(instance) = client.sessions.limits.instance {
             settings.set_instance(instance);

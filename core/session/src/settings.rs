@@ -46,7 +46,7 @@ use basalt_pgwire::Encoding;
 use basalt_plan::cost::PlannerSettings;
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 
 use crate::follower_reads::{ReadPreference, Staleness};
 use custom::{check_custom_name, check_custom_size, is_custom};
@@ -125,8 +125,8 @@ pub struct Settings {
     read_preference: ReadPreference,
     max_staleness: Staleness,
     is_hot_standby: bool,
-    /// The character classification of the session's database.
-    ctype: Ctype,
+    /// The locale of the session's database.
+    locale: DatabaseLocale,
     /// The limits of the instance, or `None` outside a client's session.
     instance: Option<InstanceSettings>,
     /// The format of the cluster, whose instances must all accept the values.
@@ -264,7 +264,7 @@ impl Settings {
             read_preference: ReadPreference::Leader,
             max_staleness: Staleness::Strict,
             is_hot_standby: false,
-            ctype: Ctype::default(),
+            locale: DatabaseLocale::default(),
             instance: None,
             cluster_format: FormatVersion::CURRENT,
             has_started: false,
@@ -525,9 +525,9 @@ impl Settings {
         self.superuser = superuser;
     }
 
-    /// Sets the character classification of the session's database, which `lc_ctype` shows.
-    pub fn set_ctype(&mut self, ctype: Ctype) {
-        self.ctype = ctype;
+    /// Sets the locale of the session's database, which `lc_collate` and `lc_ctype` show.
+    pub fn set_locale(&mut self, locale: DatabaseLocale) {
+        self.locale = locale;
     }
 
     /// Sets the values of `instance_memory`, `max_connections` and `ssl`.
@@ -535,9 +535,9 @@ impl Settings {
         self.instance = Some(instance);
     }
 
-    /// Returns the character classification of the session's database.
-    pub fn ctype(&self) -> Ctype {
-        self.ctype
+    /// Returns the locale of the session's database.
+    pub fn locale(&self) -> &DatabaseLocale {
+        &self.locale
     }
 
     fn change(&mut self, scope: SetScope, change: impl Fn(&mut SettingValues)) {
@@ -721,7 +721,8 @@ impl Settings {
         match setting.name {
             SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
             LOG_MIN_DURATION => return Cow::Owned(self.tracking.threshold_ms().to_string()),
-            "lc_ctype" => return Cow::Borrowed(self.ctype.locale()),
+            "lc_collate" => return Cow::Borrowed(self.locale.lc_collate()),
+            "lc_ctype" => return Cow::Borrowed(self.locale.lc_ctype()),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
             IN_HOT_STANDBY | "transaction_read_only" if self.is_hot_standby => {
                 return Cow::Borrowed("on");

@@ -89,8 +89,12 @@ fn try_open_database(
     let ring = &replicas.ring.as_ref().ok_or_else(starting)?.state;
     let def = find_database(&ring.catalog, user, name)?;
     let settings = ring.catalog.users.defaults.for_session(user, def.id).into_iter().collect();
-    let database =
-        SessionDatabase { id: def.id, name: def.name.as_str().into(), ctype: def.ctype, settings };
+    let database = SessionDatabase {
+        id: def.id,
+        name: def.name.as_str().into(),
+        locale: def.locale.clone(),
+        settings,
+    };
     Ok((!ring.drafts.excludes(def.id)).then_some(database))
 }
 

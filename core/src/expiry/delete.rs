@@ -55,7 +55,7 @@ pub fn open_session(
             drop(settings.set_startup(&name, &value));
         }
     }
-    settings.set_ctype(databases.ctype(database));
+    settings.set_locale(databases.locale(database));
     let mut values = session_values(&user, 0, settings.text_style());
     values.database = databases.name(database).into();
     let memory = engine.detached_budget(&catalog, owner, &user);

@@ -99,6 +99,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
         admin: None,
         at: state.env.now.wall,
         parameters: state.env.config.parameters.clone(),
+        locale: state.env.config.bootstrap_locale(),
     }
 }
 

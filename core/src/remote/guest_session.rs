@@ -278,7 +278,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
     if selected.id != user.id {
         settings = settings.restricted(is_superuser);
     }
-    settings.set_ctype(catalog.databases.ctype(template.database));
+    settings.set_locale(catalog.databases.locale(template.database));
     settings.set_instance(state.env.config.settings());
     settings.make_values_local();
     let values = SessionValues {

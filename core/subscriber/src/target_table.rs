@@ -420,7 +420,7 @@ impl Target {
         // `citext`, which is not on the search path.
         if let [key] = self.key[..]
             && !self.columns[key].has_names()
-            && self.columns[key].def.ty != SqlType::Citext
+            && self.columns[key].def.ty.uncollated() != SqlType::Citext
         {
             let first = 1 + columns.iter().position(|at| *at == key).unwrap_or(0);
             let keys = list((0..count).map(|row| format!("${}", first + row * columns.len())));

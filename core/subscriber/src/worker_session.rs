@@ -68,7 +68,7 @@ pub async fn run<T>(
     settings.set_startup("default_transaction_isolation", "read committed")?;
     let (database, mut values) =
         (subscription.database, session_values(&user, 0, settings.text_style()));
-    settings.set_ctype(catalog.databases.ctype(database));
+    settings.set_locale(catalog.databases.locale(database));
     values.database = catalog.databases.name(database).into();
     let memory = engine.detached_budget(&catalog, subscription.owner, &user);
     let context = SessionContext::detached(subscription.owner, values, settings, memory);

@@ -75,7 +75,7 @@ pub fn common_type(left: SqlType, right: SqlType) -> SqlType {
 /// Returns whether two non-NULL values are equal under the comparison rules of the type `ty`.
 #[inline]
 pub fn equal(ty: SqlType, a: &Datum, b: &Datum) -> bool {
-    compare(ty, a, b).is_eq()
+    compare(ty.equality_type(), a, b).is_eq()
 }
 
 /// Compares two possibly NULL values under the sort direction and NULL placement in `order`.

@@ -156,7 +156,8 @@ fn needed_prefix(
         let (at, column) = (usize::from(at), table.columns.get(usize::from(at))?);
         let (ty, has_modifier) = (column.ty, column.typmod >= 0 && !column.hidden);
         let is_new = is_needed(at) && columns.iter().all(|known| known.target != Some(at));
-        let is_restored = has_modifier && matches!(ty, SqlType::Numeric | SqlType::Bpchar);
+        let is_restored =
+            has_modifier && matches!(ty.equality_type(), SqlType::Numeric | SqlType::Bpchar);
         // Only the scan of a secondary index in memory can fetch single rows without waiting.
         let is_fetched = is_float(ty) && !indexed.is_empty() && !table.is_cold();
         if !(is_exact(ty) || is_restored || is_fetched || !is_new && is_skippable(ty)) {
@@ -192,7 +193,7 @@ fn is_exact(ty: SqlType) -> bool {
 /// key.
 fn is_skippable(ty: SqlType) -> bool {
     use SqlType::*;
-    matches!(ty, Numeric | Float4 | Float8 | Bpchar | Citext | Interval)
+    matches!(ty.equality_type(), Numeric | Float4 | Float8 | Bpchar | Citext | Interval)
 }
 
 /// Returns whether a key and a row store a value of `ty` alike, apart from the sign bit.
@@ -213,7 +214,9 @@ impl IndexDef {
     pub fn stored_columns(&self, table: &TableDef) -> Cow<'_, [IndexColumn]> {
         let is_stored = |at: &&ColumnIndex| {
             table.columns.get(usize::from(**at)).is_some_and(|ColumnDef { ty, .. }| {
-                (is_exact(*ty) || is_float(*ty) || matches!(ty, SqlType::Numeric | SqlType::Bpchar))
+                (is_exact(*ty)
+                    || is_float(*ty)
+                    || matches!(ty.equality_type(), SqlType::Numeric | SqlType::Bpchar))
                     && (!table.is_cold() || ty.info().len > 0)
             })
         };

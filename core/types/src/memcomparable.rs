@@ -39,7 +39,7 @@ use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::{BigInt, Sign};
 
 use super::array::ArrayDims;
-use super::collation::CollatedType;
+use super::collation::{CollatedType, Collation};
 use super::composite::CompositeType;
 use super::datetime::{Interval, SECOND_MICROS, TimeTz};
 use super::range::{self, Bound, Bounds};
@@ -157,6 +157,18 @@ pub fn encode_int8(value: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&encoded);
 }
 
+/// Appends the start of the encoding that all strings with `prefix` have in a column whose type has
+/// the ICU `collation`. Other strings can have it too.
+pub fn encode_text_prefix(collation: Collation, prefix: &str, order: KeyOrder, out: &mut Vec<u8>) {
+    out.push(NOT_NULL);
+    let start = out.len();
+    encode_bytes(&collation.sort_key_prefix(prefix).unwrap_or_default(), out);
+    out.truncate(out.len() - [ESCAPE, TEXT_END].len());
+    if order.descending {
+        invert(&mut out[start..]);
+    }
+}
+
 /// Returns whether `key` may contain a floating-point zero, whose sign the encoding drops.
 pub fn may_have_float_zero(key: &[u8]) -> bool {
     let zero = float_bits(0.0);
@@ -254,8 +266,8 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         (SqlType::Jsonb, Datum::Text(v)) => json::encode(v, out)?,
         (SqlType::Collated(ty), Datum::Text(text)) => {
-            if let Some(key) = ty.sort_key(text) {
-                encode_bytes(&key, out);
+            if ty.collation().is_icu() {
+                encode_sort_key(ty, text, out);
             }
             if ty.collation().def().is_deterministic {
                 encode_body(ty.base(), value, out)?;
@@ -317,6 +329,17 @@ fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&[ESCAPE, TEXT_END]);
 }
 
+/// Appends the sort key of `text` as [`encode_bytes`] would, but usually without a copy.
+fn encode_sort_key(ty: CollatedType, text: &str, out: &mut Vec<u8>) {
+    // The sort key of ordinary text is a little longer than the text, which follows it.
+    out.reserve(2 * text.len() + 24);
+    let start = out.len();
+    ty.write_sort_key(text, out);
+    let first_zero = memchr::memchr(ESCAPE, &out[start..]).map_or(out.len(), |at| start + at);
+    let rest = out.split_off(first_zero);
+    encode_bytes(&rest, out);
+}
+
 fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
     let value = match value {
         Numeric::NegInfinity => return out.push(0),
@@ -371,6 +394,18 @@ impl KeyReader<'_, '_> {
 
     fn byte(&mut self) -> SqlResult<u8> {
         Ok(self.take::<1>()?[0])
+    }
+
+    /// Advances past a byte string, as [`Self::bytes`] does.
+    fn skip_bytes(&mut self) -> SqlResult<()> {
+        let escape = if self.inverted { !ESCAPE } else { ESCAPE };
+        loop {
+            let at = memchr::memchr(escape, self.rest);
+            *self.rest = &self.rest[at.ok_or_else(|| corrupt("key is truncated"))? + 1..];
+            if self.byte()? == TEXT_END {
+                return Ok(());
+            }
+        }
     }
 
     fn bytes(&mut self) -> SqlResult<Vec<u8>> {
@@ -479,7 +514,7 @@ fn decode_collated(ty: CollatedType, input: &mut KeyReader) -> SqlResult<Datum> 
         ));
     }
     if ty.collation().is_icu() {
-        input.bytes()?;
+        input.skip_bytes()?;
     }
     decode_body(ty.base(), input)
 }
@@ -639,7 +674,7 @@ fn decode_numeric(input: &mut KeyReader) -> SqlResult<Numeric> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collation::{Collation, CollationDef};
+    use crate::collation::CollationDef;
     use crate::composite::{CompositeDef, CompositeField};
     use crate::inet::Inet;
     use crate::text_format;

@@ -85,7 +85,7 @@ macro_rules! sql_types {
             Composite(CompositeType),
             /// An array of a named composite type. Other rows are elements of `RecordArray`.
             CompositeArray(CompositeType),
-            /// A string type, or an array of one, with a collation other than its default.
+            /// A string type, or an array of one, with a collation.
             Collated(CollatedType),
             /// A user-defined range type.
             Range(RangeType),
@@ -420,6 +420,7 @@ impl SqlType {
             SqlType::Xml | SqlType::Cid | SqlType::Range(_) | SqlType::RangeArray(_) => {
                 FormatVersion(4)
             }
+            SqlType::Collated(ty) => ty.collation().def().since(),
             _ => {
                 self.extension().map_or(FormatVersion::BASE, |extension| extension.manifest().since)
             }
@@ -615,7 +616,7 @@ impl SqlType {
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) if !ty.is_anonymous() => {
                 Some(ty.oid())
             }
-            SqlType::Collated(ty) => Some(ty.collation().def().oid),
+            SqlType::Collated(_) => self.declared_collation().map(|collation| collation.def().oid),
             SqlType::Range(ty) | SqlType::RangeArray(ty) => Some(ty.oid()),
             _ => None,
         }

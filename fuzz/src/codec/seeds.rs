@@ -357,6 +357,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
 
 fn bootstrap() -> Bootstrap {
     Bootstrap {
+        locale: Default::default(),
         parameters: [("k".to_owned(), "v".to_owned())].into(),
         cluster_uuid: Default::default(),
         cluster_name: "demo".into(),

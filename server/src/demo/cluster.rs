@@ -173,6 +173,7 @@ impl Layout {
                 member.is_arbiter.then(|| (DEGRADED_WRITES.to_owned(), true.to_string())),
             ),
             has_default_factor: false,
+            locale: Default::default(),
             replication_factor: tiers[&member.tier].replication_factor.unwrap_or(1),
             failure_domain: member
                 .data_center

@@ -14,6 +14,8 @@ mod tiers;
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use basalt_core::config::InitialLocale;
+use basalt_core::types::collation::language_locale;
 
 pub use parse::{HostPort, peers};
 pub use resolve::{LogFormat, ServerOptions, TlsFiles};
@@ -55,6 +57,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting { default: Some("auto"), ..setting("http-auth", "MODE", "Authentication for the cluster page, its API and /metrics. With password, clients need the password of a member of pg_monitor. With none, they need no password. With auto, they need none if --http-listen is a loopback address; otherwise they need one, and other machines must send it over HTTPS") },
     Setting { path: Some("cluster.init_replication_factor"), ..setting("init-replication-factor", "N", "Number of replicas of each row in a new cluster, from 1 to 9. A cluster with a lower factor refuses a joining instance. By default a new cluster has one replica, and admits no other machine until a factor is chosen, here or with ALTER SYSTEM") },
     Setting { path: Some("cluster.init_degraded_writes"), ..setting("init-degraded-writes", "on|off", "Initial value of the parameter degraded_writes, used by the first instance and by a joining arbiter. With on, writes continue with one copy while one of two replicas is down. With off, they are rejected. There is no default, and an arbiter cannot join without a value") },
+    Setting { path: Some("cluster.init_locale"), ..setting("init-locale", "LOCALE", "Locale of the databases of a new cluster, such as en_US.UTF-8, which determines the order of text. With C.UTF-8, text sorts by code point. Defaults to the language in LC_ALL, LC_COLLATE and LC_CTYPE, or LANG, and otherwise to C.UTF-8") },
+    Setting { path: Some("cluster.init_icu_locale"), ..setting("init-icu-locale", "LOCALE", "ICU locale of the databases of a new cluster, such as en-US. It determines the order and case of text instead of --init-locale. None by default") },
     setting("failure-domain", "JSON|K=V,...", "Location of this instance as KEY=VALUE pairs or a JSON object, for example dc=east,rack=r1. The members of a replica set are placed in different failure domains. Keys are case-insensitive. Empty by default"),
     Setting { default: Some("default"), ..setting("tier", "NAME", "Tier (group of replica sets) that this instance belongs to. The tier of the instance that bootstraps the cluster becomes the default one for tables") },
     Setting { path: Some("cluster.tier"), ..setting("tiers", "YAML", "Definitions of tiers, for example {cold: {replication_factor: 2, bucket_count: 1000}, compute: {bucket_count: 0, can_vote: false}, arbiter: {arbiter: true}}. Tiers that the cluster lacks are added, and an instance whose definitions contradict the cluster's does not start. None by default") },
@@ -167,6 +171,8 @@ pub struct Sources {
     pub environment: Values,
     /// The name and contents of the file given by `--config` or `BASALT_CONFIG`.
     pub file: Option<(String, String)>,
+    /// The locale of the process, which applies without `--init-locale`.
+    pub process_locale: InitialLocale,
 }
 
 impl Sources {
@@ -183,7 +189,25 @@ impl Sources {
             None => Values::default(),
         };
         let merged = self.flags.or(overrides).or(self.environment).or(file).or(Values::defaults());
-        resolve::options(&merged)
+        let mut options = resolve::options(&merged)?;
+        let InitialLocale { lc_collate, lc_ctype, .. } = self.process_locale;
+        options.locale.lc_collate = options.locale.lc_collate.or(lc_collate);
+        options.locale.lc_ctype = options.locale.lc_ctype.or(lc_ctype);
+        Ok(options)
+    }
+}
+
+/// Returns the locale of a process whose environment `variable` looks up, as `setlocale` chooses it.
+/// A category without a language keeps the default, because the encoding is always UTF-8.
+pub fn process_locale(variable: impl Fn(&str) -> Option<String>) -> InitialLocale {
+    let category = |name: &str| {
+        let mut values = ["LC_ALL", name, "LANG"].into_iter().filter_map(&variable);
+        language_locale(&values.find(|value| !value.is_empty())?)
+    };
+    InitialLocale {
+        lc_collate: category("LC_COLLATE"),
+        lc_ctype: category("LC_CTYPE"),
+        icu_locale: None,
     }
 }
 
@@ -232,6 +256,7 @@ mod tests {
                 "instance.memory=400M".to_owned(),
             ],
             environment: Values::from_environment(variables),
+            process_locale: InitialLocale::default(),
             file: Some(("basalt.yaml".to_owned(), file.to_owned())),
         }
     }

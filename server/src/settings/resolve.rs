@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use basalt_core::cluster::parameters;
 use basalt_core::cluster::tiers::TierDefinitions;
+use basalt_core::config::InitialLocale;
 use basalt_net::{HttpAuth, TlsRequired};
 
 use super::Values;
@@ -32,6 +33,8 @@ pub struct ServerOptions {
     pub http_auth: HttpAuth,
     pub init_replication_factor: Option<u8>,
     pub init_degraded_writes: Option<bool>,
+    /// The locale of a new cluster, which is valid.
+    pub locale: InitialLocale,
     /// The instance's location, with uppercase keys.
     pub failure_domain: BTreeMap<String, String>,
     pub tier: String,
@@ -104,6 +107,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         http_auth: read(values, "http-auth", http_auth)?.ok_or_else(|| missing("http-auth"))?,
         init_replication_factor: read(values, "init-replication-factor", replication_factor)?,
         init_degraded_writes: read(values, "init-degraded-writes", degraded_writes)?,
+        locale: initial_locale(values)?,
         failure_domain: read(values, "failure-domain", parse::failure_domain)?.unwrap_or_default(),
         tier: text("tier")?.ok_or_else(|| missing("tier"))?,
         tiers: read(values, "tiers", super::tiers::parse)?.unwrap_or_default(),
@@ -178,6 +182,22 @@ fn read<T>(
         Ok(value) => Ok(Some(value)),
         Err(error) => Err(anyhow!("{}: {error}", raw.source)),
     }
+}
+
+/// Reads `--init-locale` and `--init-icu-locale`.
+fn initial_locale(values: &Values) -> Result<InitialLocale> {
+    let checked = |locale: InitialLocale| match locale.resolve() {
+        Ok(_) => Ok(locale),
+        Err(error) => Err(anyhow!("{}", error.message)),
+    };
+    let libc = read(values, "init-locale", |name| {
+        let name = Some(name.to_owned());
+        checked(InitialLocale { lc_collate: name.clone(), lc_ctype: name, icu_locale: None })
+    })?;
+    let libc = libc.unwrap_or_default();
+    let with_icu =
+        |id: &str| checked(InitialLocale { icu_locale: Some(id.to_owned()), ..libc.clone() });
+    Ok(read(values, "init-icu-locale", with_icu)?.unwrap_or(libc))
 }
 
 fn missing(name: &str) -> anyhow::Error {

@@ -164,6 +164,7 @@ fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {
         formats: Default::default(),
         replication_factor: DCS as u8,
         has_default_factor: false,
+        locale: Default::default(),
         parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [("DC".to_owned(), format!("DC{dc}"))].into(),
         limits: Limits {

@@ -202,6 +202,7 @@ fn config() -> Config {
         formats: Default::default(),
         replication_factor: 1,
         has_default_factor: false,
+        locale: Default::default(),
         parameters: Default::default(),
         failure_domain: BTreeMap::new(),
         limits: Limits::default(),

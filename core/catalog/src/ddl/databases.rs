@@ -9,7 +9,7 @@ use std::sync::Arc;
 use basalt_base::{
     DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, wire_enum, wire_struct,
 };
-use basalt_types::collation::Ctype;
+use basalt_types::collation::{DatabaseLocale, LocaleOptions};
 use basalt_types::privilege::RoleAttribute;
 
 use super::{Comment, PG_DATABASE, Resolver, SchemaOp, check_name};
@@ -29,8 +29,7 @@ pub enum DatabaseAction {
     Create {
         owner: UserId,
         template: String,
-        /// `None` selects that of the template.
-        ctype: Option<Ctype>,
+        locale: LocaleOptions,
         properties: DatabaseProperties,
     },
     Set(DatabaseProperties),
@@ -101,9 +100,9 @@ impl<'a> Resolver<'a> {
     ) -> SqlResult<Option<SchemaOp>> {
         let found = self.catalog.databases.by_name(name);
         let op = match action {
-            DatabaseAction::Create { owner, template, ctype, properties } => {
+            DatabaseAction::Create { owner, template, locale, properties } => {
                 let def = properties.apply(DatabaseDef::new(DatabaseId(0), name, *owner))?;
-                self.create_database(def, template, *ctype)?
+                self.create_database(def, template, locale)?
             }
             DatabaseAction::Drop { if_exists: true, .. } if found.is_none() => {
                 self.skip(SqlState::SuccessfulCompletion, databases::undefined(name).message);
@@ -140,7 +139,7 @@ impl<'a> Resolver<'a> {
         &mut self,
         def: DatabaseDef,
         template: &str,
-        ctype: Option<Ctype>,
+        locale: &LocaleOptions,
     ) -> SqlResult<SchemaOp> {
         let catalog = self.catalog;
         self.check_createdb("create database")?;
@@ -153,25 +152,19 @@ impl<'a> Resolver<'a> {
             return Err(denied(format!("permission denied to copy database \"{template}\"")));
         }
         source.check_complete()?;
-        let ctype = ctype.unwrap_or(source.ctype);
-        // The expressions and indexes of a template are valid only with its own classification.
+        let locale = locale.apply(&source.locale)?;
+        // The expressions and indexes of a template are valid only with its own locale.
         let objects = catalog.databases.objects(source.id);
         let has_expressions =
             objects.tables.iter().next().is_some() || objects.types.iter().next().is_some();
-        if ctype != source.ctype && has_expressions {
-            let (new, old) = (ctype.locale(), source.ctype.locale());
-            let message = format!(
-                "new LC_CTYPE ({new}) is incompatible with the LC_CTYPE of the template database ({old})"
-            );
-            return Err(SqlError::new(SqlState::InvalidParameterValue, message).with_hint(
-                "Use the same LC_CTYPE as in the template database, or use template0 as template.",
-            ));
+        if has_expressions {
+            check_same_locale(&locale, &source.locale)?;
         }
         for def in &objects.extensions {
-            super::extensions::check_ctype(def.extension, ctype)?;
+            super::extensions::check_ctype(def.extension, locale.ctype)?;
         }
         let id = self.new_database_id(&def.name)?;
-        let new = self.copy_template(source.id, DatabaseDef { id, ctype, ..def })?;
+        let new = self.copy_template(source.id, DatabaseDef { id, locale, ..def })?;
         Ok(SchemaOp::CreateDatabase(Box::new(new)))
     }
 
@@ -274,9 +267,29 @@ impl<'a> Resolver<'a> {
     }
 }
 
+/// Fails with 22023 unless a `new` database has the locale of its `template`.
+fn check_same_locale(new: &DatabaseLocale, template: &DatabaseLocale) -> SqlResult<()> {
+    fn properties(locale: &DatabaseLocale) -> [(&'static str, &str); 4] {
+        [
+            ("collation", locale.lc_collate()),
+            ("LC_CTYPE", locale.lc_ctype()),
+            ("locale provider", if locale.icu_locale().is_some() { "icu" } else { "libc" }),
+            ("ICU locale", locale.icu_locale().unwrap_or_default()),
+        ]
+    }
+    let mut pairs = properties(new).into_iter().zip(properties(template));
+    let Some(((name, new), (_, old))) = pairs.find(|(new, old)| new != old) else { return Ok(()) };
+    let message = format!(
+        "new {name} ({new}) is incompatible with the {name} of the template database ({old})"
+    );
+    Err(SqlError::new(SqlState::InvalidParameterValue, message).with_hint(format!(
+        "Use the same {name} as in the template database, or use template0 as template."
+    )))
+}
+
 wire_struct!(DatabaseRequest { name, action });
 wire_enum!(DatabaseAction {
-    0 = Create { owner, template, ctype, properties },
+    0 = Create { owner, template, locale, properties },
     1 = Set(properties),
     2 = RenameTo(to),
     3 = OwnerTo(owner),

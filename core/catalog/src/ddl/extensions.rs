@@ -148,7 +148,7 @@ impl<'a> Resolver<'a> {
             );
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
-        check_ctype(extension, self.catalog.ctype())?;
+        check_ctype(extension, self.catalog.locale().ctype)?;
         let rights = self.catalog.rights(self.requester);
         let (is_allowed, hint) = match extension.is_trusted() {
             true => (

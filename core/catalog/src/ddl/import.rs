@@ -116,10 +116,12 @@ impl Catalog {
         xxh3_64(&encoded(&catalog))
     }
 
-    /// Returns whether this is the catalog of a new cluster, apart from subscriptions to clusters
-    /// and the password of `admin`.
+    /// Returns whether this is the catalog of a new cluster, apart from subscriptions to clusters,
+    /// the password of `admin` and the initial locale.
     pub fn is_empty(&self) -> bool {
-        let is_new = |portable: Catalog| portable.fingerprint() == Catalog::default().fingerprint();
+        let mut new = Catalog::default();
+        new.databases.set_initial_locale(&self.databases.initial_locale());
+        let is_new = |portable: Catalog| portable.fingerprint() == new.fingerprint();
         self.databases.relation_count() == 0 && self.portable().is_ok_and(is_new)
     }
 

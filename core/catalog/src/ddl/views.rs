@@ -146,7 +146,9 @@ fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()>
             return invalid(format!("cannot change name of view column \"{name}\" to \"{to}\""));
         }
         let domain = |column: &ColumnDef| column.domain.as_ref().map(|domain| domain.type_oid());
-        if (old.ty, old.typmod, domain(old)) != (new.ty, new.typmod, domain(new)) {
+        // A computed string has the default collation although its type does not name it.
+        let ty = |column: &ColumnDef| column.ty.with_collation(column.ty.declared_collation());
+        if (ty(old), old.typmod, domain(old)) != (ty(new), new.typmod, domain(new)) {
             let [from, to] = [old, new].map(|column| match &column.domain {
                 Some(domain) => domain.name.clone(),
                 None => column.ty.sql_name().into_owned(),

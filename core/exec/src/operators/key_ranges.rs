@@ -1,11 +1,14 @@
 //! The evaluation of [spans](basalt_plan::spans) to sorted, disjoint ranges of encoded keys.
 
+use std::sync::Arc;
+
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::loose_bounds::{needs_rounding, rounded};
 use basalt_plan::physical::Buckets;
 use basalt_plan::spans::{BoundExpr, KeyValues, Refinement, Span};
+use basalt_types::collation::Collation;
 use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
 use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 
@@ -37,8 +40,14 @@ pub struct ScannedKey<'a> {
     pub columns: &'a [IndexColumn],
 }
 
-/// A lower and an upper bound, of which `None` is unlimited.
-type Limits = (Option<ValueBound>, Option<ValueBound>);
+/// A restriction of the values in one key column, which also excludes NULL.
+#[derive(Clone)]
+enum Limits {
+    /// A lower and an upper bound, of which `None` is unlimited.
+    Bounds(Option<ValueBound>, Option<ValueBound>),
+    /// The start of a string. Under an ICU collation, such strings lie between no two values.
+    Prefix(Collation, Arc<str>),
+}
 
 impl ScannedKey<'_> {
     /// Returns the type and sort order of the key column at position `at`.
@@ -201,10 +210,18 @@ impl ScannedKey<'_> {
             return Ok(Some(whole));
         }
         let ((ty, order), mut common) = (self.column(next)?, KeyRange::default());
-        for (lower, upper) in limits.iter().cloned() {
-            let Some(range) = key_encoding::bounded_range(&prefix, ty, order, lower, upper)? else {
-                return Ok(None);
+        for limits in limits.iter().cloned() {
+            let range = match limits {
+                Limits::Bounds(lower, upper) => {
+                    key_encoding::bounded_range(&prefix, ty, order, lower, upper)?
+                }
+                Limits::Prefix(collation, text) => {
+                    let mut start = prefix.clone();
+                    memcomparable::encode_text_prefix(collation, &text, order, &mut start);
+                    Some(KeyRange { end: memcomparable::prefix_end(&start), start })
+                }
             };
+            let Some(range) = range else { return Ok(None) };
             common.start = common.start.max(range.start);
             common.end = common.end.into_iter().chain(range.end).min();
         }
@@ -212,7 +229,7 @@ impl ScannedKey<'_> {
     }
 }
 
-/// Evaluates the bounds of `span` for a column of type `ty`. Each pair also excludes NULL.
+/// Evaluates the bounds of `span` for a column of type `ty`.
 fn limits(span: &Span, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Limits>> {
     let eval = |bound: Option<&BoundExpr>, is_upper: bool| -> SqlResult<Option<ValueBound>> {
         let Some(BoundExpr { value: expr, inclusive }) = bound else { return Ok(None) };
@@ -228,12 +245,20 @@ fn limits(span: &Span, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<
     };
     let mut limits = Vec::new();
     for at in 0..span.lower.len().max(span.upper.len()).max(span.is_not_null.into()) {
-        limits.push((eval(span.lower.get(at), false)?, eval(span.upper.get(at), true)?));
+        limits.push(Limits::Bounds(
+            eval(span.lower.get(at), false)?,
+            eval(span.upper.get(at), true)?,
+        ));
     }
     if let Some(pattern) = &span.pattern {
         let bound = |value, inclusive| ValueBound { value, inclusive };
         let (start, end) = span.syntax.bounds(&value(pattern, context)?);
-        limits.push((Some(bound(start, true)), end.map(|end| bound(end, false))));
+        limits.push(match (ty.sort_collation(), start) {
+            (Some(collation), Datum::Text(prefix)) => Limits::Prefix(collation, prefix),
+            (_, start) => {
+                Limits::Bounds(Some(bound(start, true)), end.map(|end| bound(end, false)))
+            }
+        });
     }
     Ok(limits)
 }

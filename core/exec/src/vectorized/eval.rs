@@ -15,6 +15,7 @@ use basalt_expr::operator::{LikeForm, OperatorAction};
 use basalt_expr::step_budget::{COMPARISON_STEPS, SHORT_LIST_MAX};
 use basalt_expr::tree::CaseArm;
 use basalt_expr::{CompareOp, EvalContext, Expr};
+use basalt_types::collation::Collation;
 use basalt_types::datetime::DAY_MICROS;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, SqlType, compare};
@@ -137,6 +138,9 @@ fn eval_vectorized(
         Expr::Cast { input, ty, typmod: -1, .. } if is_widening(input.ty(), *ty) => {
             widen(&*eval(input, batch, context)?, *ty)
         }
+        Expr::Collate { input, ty, .. } if is_text(input.ty()) && is_text(*ty) => {
+            Some(eval(input, batch, context)?.with_type(*ty))
+        }
         Expr::Call { function, args } => match (arithmetic(function), args.as_slice()) {
             (Some(operation), [left, right]) => {
                 let (left, right) = (eval(left, batch, context)?, eval(right, batch, context)?);
@@ -167,8 +171,10 @@ fn eval_vectorized(
         Expr::Like { input, pattern, escape: None, negated, case_insensitive } => {
             let form = LikeForm { negated: *negated, case_insensitive: *case_insensitive };
             match fixed_value(pattern, context) {
-                // A collation has its own rules for case, and so has the type `citext`.
-                _ if form.case_insensitive && !is_text(input.ty()) => None,
+                // Turkish has its own rules for the case of ASCII, and so has the type `citext`.
+                _ if form.case_insensitive && (!is_text(input.ty()) || is_turkic(input.ty())) => {
+                    None
+                }
                 Some(Datum::Text(pattern)) => {
                     eval_like(&*eval(input, batch, context)?, &pattern, form, context)?
                 }
@@ -182,6 +188,10 @@ fn eval_vectorized(
         _ => None,
     };
     Ok(whole.map(Rc::new))
+}
+
+fn is_turkic(ty: SqlType) -> bool {
+    ty.collation().is_some_and(Collation::is_turkic)
 }
 
 /// Returns the value of `expr` if it is a constant, or a parameter whose subquery has not failed.
@@ -366,9 +376,12 @@ fn eval_coalesce(
 pub fn cannot_fail(expr: &Expr) -> bool {
     match expr {
         Expr::Column { .. } | Expr::Constant { .. } => true,
-        Expr::Compare { .. } | Expr::IsNull { .. } | Expr::Not(_) | Expr::And(_) | Expr::Or(_) => {
-            expr.children().into_iter().all(cannot_fail)
-        }
+        Expr::Compare { .. }
+        | Expr::Collate { .. }
+        | Expr::IsNull { .. }
+        | Expr::Not(_)
+        | Expr::And(_)
+        | Expr::Or(_) => expr.children().into_iter().all(cannot_fail),
         Expr::Cast { input, ty, typmod: -1, .. } => {
             is_widening(input.ty(), *ty) && cannot_fail(input)
         }
@@ -379,7 +392,7 @@ pub fn cannot_fail(expr: &Expr) -> bool {
 /// Returns whether a cast from `from` to `to` is lossless and needs no formatting or range check.
 fn is_widening(from: SqlType, to: SqlType) -> bool {
     use SqlType::{Float8, Int2, Int4, Int8, Numeric, Text, Varchar};
-    match (from, to) {
+    match (from.equality_type(), to.equality_type()) {
         (Int2, Int4 | Int8) | (Int4, Int8) => true,
         (Int2 | Int4, Float8) | (Int2 | Int4 | Int8, Numeric) => true,
         (Varchar, Text) => true,
@@ -598,6 +611,10 @@ fn eval_comparison(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vecto
         }
         (left_values, right_values) if is_text(left.ty()) && is_text(right.ty()) => {
             let ty = compare::common_type(left.ty(), right.ty());
+            if ty.sort_collation().is_some() && !matches!(op, CompareOp::Eq | CompareOp::Ne) {
+                return None;
+            }
+            let ty = ty.uncollated();
             match (left_values, right_values) {
                 (Values::Texts { text, ends }, Values::Repeated(Datum::Text(constant)))
                     if matches!(op, CompareOp::Eq | CompareOp::Ne) =>

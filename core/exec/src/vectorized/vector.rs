@@ -57,10 +57,10 @@ pub fn is_integer(ty: SqlType) -> bool {
     matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
 }
 
-/// Returns whether values of the type are represented as [`Values::Texts`]. These types compare
-/// bytewise, except for the trailing spaces of `char(n)`.
+/// Returns whether values of the type are represented as [`Values::Texts`]. Such values are equal if
+/// their bytes are, except for the trailing spaces of `char(n)`.
 pub fn is_text(ty: SqlType) -> bool {
-    matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar)
+    matches!(ty.equality_type(), SqlType::Text | SqlType::Varchar | SqlType::Bpchar)
 }
 
 impl Vector {
@@ -247,7 +247,7 @@ impl Vector {
     pub fn group_key(&self, row: usize, out: &mut Vec<u8>) -> SqlResult<()> {
         match &self.values {
             Values::Texts { text, ends } if !self.is_null(row) => {
-                memcomparable::encode_text(self.ty, text_at(text, ends, row), out);
+                memcomparable::encode_text(self.ty.uncollated(), text_at(text, ends, row), out);
                 Ok(())
             }
             Values::Integers(values) if is_integer(self.ty) && !self.is_null(row) => {

@@ -11,6 +11,7 @@ use basalt_types::{Array, Datum, FormatSettings, SqlType, compare, text_format};
 use super::{array, check_length, count, elements, integer, text};
 use crate::context::EvalContext;
 use crate::function::{ANY, ANY_ARRAY, Function, SAME_ARRAY, row};
+use crate::tree::Expr;
 use crate::typecheck::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE};
 
 const TEXT: SqlType = SqlType::Text;
@@ -21,6 +22,17 @@ const BOOL: SqlType = SqlType::Bool;
 /// The name of `array_to_string`. The builder first casts elements to text if they cannot be
 /// formatted without their type.
 pub(crate) const ARRAY_TO_STRING: &str = "array_to_string";
+
+// The OIDs of the functions that compare elements.
+const OVERLAP: u32 = 2747;
+const CONTAINS: u32 = 2748;
+const CONTAINED: u32 = 2749;
+const REMOVE: u32 = 3167;
+const REPLACE: u32 = 3168;
+const POSITION: u32 = 3277;
+const POSITION_FROM: u32 = 3278;
+const POSITIONS: u32 = 3279;
+const WIDTH_BUCKET: u32 = 3652;
 
 pub(super) static ROWS: &[Function] = &[
     // Set-returning functions return their rows as an array.
@@ -80,33 +92,14 @@ pub(super) static ROWS: &[Function] = &[
     .non_strict(),
     row(383, "array_cat", &[ANY_ARRAY, ANY_ARRAY], SAME_ARRAY, |a, _| array_cat(&a[0], &a[1]))
         .non_strict(),
-    row(3167, "array_remove", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| {
-        if a[0].is_null() {
-            return Ok(Datum::Null);
-        }
-        let retained = one_dimensional_elements(a, "removing elements from")?
-            .iter()
-            .filter(|one| !is_not_distinct(one, &a[1]));
-        array(a, 0)?.with_elements(retained.cloned().collect()).map(Datum::Array)
-    })
-    .non_strict(),
-    row(3168, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, |a, _| {
-        if a[0].is_null() {
-            return Ok(Datum::Null);
-        }
-        let new = |one: &Datum| Ok(if is_not_distinct(one, &a[1]) { &a[2] } else { one }.clone());
-        array(a, 0)?.map(new).map(Datum::Array)
-    })
-    .non_strict(),
-    row(3277, "array_position", &[ANY_ARRAY, ANY], INT4, |a, _| position(a)).non_strict(),
-    row(3278, "array_position", &[ANY_ARRAY, ANY, INT4], INT4, |a, _| position(a)).non_strict(),
-    row(3279, "array_positions", &[ANY_ARRAY, ANY], SqlType::Int4Array, |a, _| {
-        if a[0].is_null() {
-            return Ok(Datum::Null);
-        }
-        Ok(Datum::Array(matching_subscripts(a)?.map(Datum::Int4).collect()))
-    })
-    .non_strict(),
+    row(REMOVE, "array_remove", &[ANY_ARRAY, ANY], SAME_ARRAY, plain::<REMOVE>).non_strict(),
+    row(REPLACE, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, plain::<REPLACE>)
+        .non_strict(),
+    row(POSITION, "array_position", &[ANY_ARRAY, ANY], INT4, plain::<POSITION>).non_strict(),
+    row(POSITION_FROM, "array_position", &[ANY_ARRAY, ANY, INT4], INT4, plain::<POSITION_FROM>)
+        .non_strict(),
+    row(POSITIONS, "array_positions", &[ANY_ARRAY, ANY], SqlType::Int4Array, plain::<POSITIONS>)
+        .non_strict(),
     row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trim_array(a)),
     row(
         16_031,
@@ -157,13 +150,10 @@ pub(super) static ROWS: &[Function] = &[
         |a, _| array_fill(a),
     )
     .non_strict(),
-    row(3652, "width_bucket", &[ANY, ANY_ARRAY], INT4, |a, _| width_bucket(a)),
-    row(2748, "arraycontains", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| contains_all(a, 0, 1)),
-    row(2749, "arraycontained", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| contains_all(a, 1, 0)),
-    row(2747, "arrayoverlap", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| {
-        let (left, right) = (element_set(a, 0)?, element_set(a, 1)?);
-        Ok(Datum::Bool(left.iter().any(|value| right.contains(value))))
-    }),
+    row(WIDTH_BUCKET, "width_bucket", &[ANY, ANY_ARRAY], INT4, plain::<WIDTH_BUCKET>),
+    row(CONTAINS, "arraycontains", &[ANY_ARRAY, ANY_ARRAY], BOOL, plain::<CONTAINS>),
+    row(CONTAINED, "arraycontained", &[ANY_ARRAY, ANY_ARRAY], BOOL, plain::<CONTAINED>),
+    row(OVERLAP, "arrayoverlap", &[ANY_ARRAY, ANY_ARRAY], BOOL, plain::<OVERLAP>),
     row(394, "string_to_array", &[TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
         .non_strict(),
     row(376, "string_to_array", &[TEXT, TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
@@ -244,9 +234,56 @@ fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<ArrayDims
     checked.starting_at(&lower_bounds.iter().map(|bound| *bound as i32).collect::<Vec<_>>())
 }
 
+/// Returns the type of the elements if `function` compares them, and the collation of `args` gives
+/// another result than their bytes would.
+#[inline]
+pub(crate) fn searched_type(function: &Function, args: &[Expr]) -> Option<SqlType> {
+    match function.oid {
+        WIDTH_BUCKET => Some(args.first()?.ty()).filter(|ty| ty.sort_collation().is_some()),
+        OVERLAP..=CONTAINED | REMOVE | REPLACE | POSITION..=POSITIONS => {
+            let ty = args.first()?.ty();
+            ty.nondeterministic_collation().and_then(|_| ty.element())
+        }
+        _ => None,
+    }
+}
+
+/// Implements the function `OID` for elements whose values alone determine their order.
+fn plain<const OID: u32>(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
+    search(OID, SqlType::Unknown, args)
+}
+
+/// Implements the function `oid`, which compares elements of the type `ty`.
+#[inline]
+pub(crate) fn search(oid: u32, ty: SqlType, args: &[Datum]) -> SqlResult<Datum> {
+    let is_wanted = |element: &Datum| is_not_distinct(ty, element, &args[1]);
+    match oid {
+        _ if args[0].is_null() => Ok(Datum::Null),
+        WIDTH_BUCKET => width_bucket(ty, args),
+        CONTAINS => contains_all(ty, args, 0, 1),
+        CONTAINED => contains_all(ty, args, 1, 0),
+        OVERLAP => {
+            let (left, right) = (element_set(ty, args, 0)?, element_set(ty, args, 1)?);
+            Ok(Datum::Bool(left.iter().any(|value| right.contains(value))))
+        }
+        REMOVE => {
+            let all = one_dimensional_elements(args, "removing elements from")?;
+            let retained = all.iter().filter(|element| !is_wanted(element));
+            array(args, 0)?.with_elements(retained.cloned().collect()).map(Datum::Array)
+        }
+        REPLACE => {
+            let new = |one: &Datum| Ok(if is_wanted(one) { &args[2] } else { one }.clone());
+            array(args, 0)?.map(new).map(Datum::Array)
+        }
+        POSITION | POSITION_FROM => position(ty, args),
+        POSITIONS => Ok(Datum::Array(matching_subscripts(ty, args)?.map(Datum::Int4).collect())),
+        _ => Err(SqlError::internal(format!("function {oid} compares no elements"))),
+    }
+}
+
 /// Implements `width_bucket(operand, thresholds)`: returns the number of sorted thresholds that are
 /// less than or equal to the operand.
-fn width_bucket(args: &[Datum]) -> SqlResult<Datum> {
+fn width_bucket(ty: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     let bounds = array(args, 1)?;
     if bounds.is_multidimensional() {
         let message = "thresholds must be one-dimensional array";
@@ -256,8 +293,7 @@ fn width_bucket(args: &[Datum]) -> SqlResult<Datum> {
         let message = "thresholds array must not contain NULLs";
         return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
     }
-    let is_reached =
-        |bound: &Datum| compare::compare(SqlType::Unknown, bound, &args[0]) != Ordering::Greater;
+    let is_reached = |bound: &Datum| compare::compare(ty, bound, &args[0]) != Ordering::Greater;
     count(bounds.partition_point(is_reached))
 }
 
@@ -291,10 +327,10 @@ fn array_cat(left: &Datum, right: &Datum) -> SqlResult<Datum> {
 }
 
 /// Returns whether two elements of the same type are equal under IS NOT DISTINCT FROM.
-fn is_not_distinct(a: &Datum, b: &Datum) -> bool {
+fn is_not_distinct(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     charge(10);
     match (a.is_null(), b.is_null()) {
-        (false, false) => compare::equal(SqlType::Unknown, a, b),
+        (false, false) => compare::equal(ty, a, b),
         (a, b) => a && b,
     }
 }
@@ -311,20 +347,24 @@ fn one_dimensional_elements<'a>(args: &'a [Datum], operation: &str) -> SqlResult
 
 /// Returns the subscripts at which the array `args[0]` holds the value `args[1]`. NULL
 /// matches NULL.
-fn matching_subscripts(args: &[Datum]) -> SqlResult<impl Iterator<Item = i32>> {
+fn matching_subscripts(ty: SqlType, args: &[Datum]) -> SqlResult<impl Iterator<Item = i32>> {
     let all = one_dimensional_elements(args, "searching for elements in")?;
-    let found = all.iter().enumerate().filter(|(_, one)| is_not_distinct(one, &args[1]));
+    let found = all.iter().enumerate().filter(move |(_, one)| is_not_distinct(ty, one, &args[1]));
     let first = array(args, 0)?.first_subscript();
     Ok(found.map(move |(at, _)| first + at as i32))
 }
 
 /// Implements `array_position`: returns the first subscript of the second argument, starting the
 /// search at the optional third argument.
-fn position(args: &[Datum]) -> SqlResult<Datum> {
+fn position(ty: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     let first = match args.get(2) {
         _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
         // A search for NULL in an array without NULLs returns before the start position is checked.
-        Some(Datum::Null) if args[1].is_null() && matching_subscripts(args)?.next().is_none() => 1,
+        Some(Datum::Null)
+            if args[1].is_null() && matching_subscripts(ty, args)?.next().is_none() =>
+        {
+            1
+        }
         Some(Datum::Null) if !array(args, 0)?.is_multidimensional() => {
             let message = "initial position must not be null";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
@@ -332,7 +372,7 @@ fn position(args: &[Datum]) -> SqlResult<Datum> {
         Some(Datum::Null) | None => i64::MIN,
         Some(_) => integer(args, 2)?,
     };
-    let found = matching_subscripts(args)?.find(|subscript| i64::from(*subscript) >= first);
+    let found = matching_subscripts(ty, args)?.find(|subscript| i64::from(*subscript) >= first);
     Ok(found.map_or(Datum::Null, Datum::Int4))
 }
 
@@ -354,7 +394,7 @@ fn trim_array(args: &[Datum]) -> SqlResult<Datum> {
 }
 
 /// An array element that is ordered by its SQL type, for use in sets. It must not be NULL.
-struct OrderedElement<'a>(&'a Datum);
+struct OrderedElement<'a>(SqlType, &'a Datum);
 
 impl PartialEq for OrderedElement<'_> {
     fn eq(&self, other: &Self) -> bool {
@@ -373,19 +413,26 @@ impl PartialOrd for OrderedElement<'_> {
 impl Ord for OrderedElement<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         charge(10);
-        compare::compare(SqlType::Unknown, self.0, other.0)
+        compare::compare(self.0, self.1, other.1)
     }
 }
 
-fn element_set(args: &[Datum], at: usize) -> SqlResult<BTreeSet<OrderedElement<'_>>> {
-    Ok(elements(args, at)?.iter().filter(|value| !value.is_null()).map(OrderedElement).collect())
+fn element_set(ty: SqlType, args: &[Datum], at: usize) -> SqlResult<BTreeSet<OrderedElement<'_>>> {
+    let values = elements(args, at)?.iter().filter(|value| !value.is_null());
+    Ok(values.map(|value| OrderedElement(ty, value)).collect())
 }
 
 /// Returns whether the argument at index `container` has every element of the argument at index
 /// `contained`. A NULL element is never contained.
-fn contains_all(args: &[Datum], container: usize, contained: usize) -> SqlResult<Datum> {
-    let (known, wanted) = (element_set(args, container)?, elements(args, contained)?);
-    let is_contained = |value: &Datum| !value.is_null() && known.contains(&OrderedElement(value));
+fn contains_all(
+    ty: SqlType,
+    args: &[Datum],
+    container: usize,
+    contained: usize,
+) -> SqlResult<Datum> {
+    let (known, wanted) = (element_set(ty, args, container)?, elements(args, contained)?);
+    let is_contained =
+        |value: &Datum| !value.is_null() && known.contains(&OrderedElement(ty, value));
     Ok(Datum::Bool(wanted.iter().all(is_contained)))
 }
 

@@ -1,13 +1,15 @@
-//! `lower`, `upper` and `initcap` for strings whose collation is not the default.
+//! `lower`, `upper` and `initcap` for the collations that have case mappings of their own.
 //!
 //! Type checking replaces a call of the default version with one of these. They are not in the
 //! function table, because they have the same names and argument types.
 
 use basalt_fiber::preemption::Charging;
+use basalt_search::{lowercase_char, uppercase_char};
 use basalt_types::collation::Collation;
 use basalt_types::{Datum, SqlType};
 
 use super::text;
+use super::text::capitalize_words;
 use crate::function::{Function, row};
 
 const TEXT: SqlType = SqlType::Text;
@@ -15,7 +17,7 @@ const TEXT: SqlType = SqlType::Text;
 /// The case mappings of a collation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaseRules {
-    /// One character for another, as in the default collation.
+    /// One character for another, as in the locales of the C library.
     Default,
     /// Only the letters A to Z, as in `C`.
     Ascii,
@@ -23,9 +25,11 @@ pub enum CaseRules {
     Unicode,
     /// As `Unicode`, but the dot of an `i` does not depend on its case.
     Turkic,
+    /// As `Default`, with the dots of `Turkic`.
+    SimpleTurkic,
 }
 
-use CaseRules::{Ascii, Turkic, Unicode};
+use CaseRules::{Ascii, SimpleTurkic, Turkic, Unicode};
 
 #[rustfmt::skip]
 pub(crate) static ROWS: &[Function] = &[
@@ -38,22 +42,28 @@ pub(crate) static ROWS: &[Function] = &[
     row(15_158, "lower", &[TEXT], TEXT, |a, _| Ok(Datum::text(Turkic.lower(text(a, 0)?)))),
     row(15_159, "upper", &[TEXT], TEXT, |a, _| Ok(Datum::text(Turkic.upper(text(a, 0)?)))),
     row(15_160, "initcap", &[TEXT], TEXT, |a, _| Ok(Datum::text(Turkic.initcap(text(a, 0)?)))),
+    row(15_861, "lower", &[TEXT], TEXT, |a, _| Ok(Datum::text(SimpleTurkic.lower(text(a, 0)?)))).since(5),
+    row(15_862, "upper", &[TEXT], TEXT, |a, _| Ok(Datum::text(SimpleTurkic.upper(text(a, 0)?)))).since(5),
+    row(15_863, "initcap", &[TEXT], TEXT, |a, _| Ok(Datum::text(SimpleTurkic.initcap(text(a, 0)?)))).since(5),
 ];
 
 impl CaseRules {
-    pub fn of(collation: Collation) -> CaseRules {
-        match collation.is_icu() {
-            true if collation.is_turkic() => Turkic,
-            true => Unicode,
-            false if collation == Collation::database_default() => CaseRules::Default,
-            false => Ascii,
+    /// Returns the rules of `collation`, where `None` stands for a plain string type.
+    pub fn of(collation: Option<Collation>) -> CaseRules {
+        let Some(collation) = collation else { return CaseRules::Default };
+        match (collation.def().has_icu_provider(), collation.is_turkic()) {
+            (true, true) => Turkic,
+            (true, false) => Unicode,
+            (false, true) => SimpleTurkic,
+            (false, false) if collation.def().is_ascii() => Ascii,
+            (false, false) => CaseRules::Default,
         }
     }
 
     /// Returns the version of `function` that uses these rules, or `None` if it needs no other.
     pub fn version_of(self, function: &Function) -> Option<&'static Function> {
-        let versions =
-            ROWS.chunks(3).nth([Ascii, Unicode, Turkic].iter().position(|r| *r == self)?)?;
+        let position = [Ascii, Unicode, Turkic, SimpleTurkic].iter().position(|r| *r == self)?;
+        let versions = ROWS.chunks(3).nth(position)?;
         versions.iter().find(|other| other.name == function.name && other.args == function.args)
     }
 
@@ -63,6 +73,7 @@ impl CaseRules {
             Ascii => text.to_ascii_lowercase(),
             Unicode => text.to_lowercase(),
             Turkic => text.replace('I', "ı").replace('İ', "i").to_lowercase(),
+            SimpleTurkic => super::lower(&text.replace('I', "ı")),
         }
     }
 
@@ -72,13 +83,13 @@ impl CaseRules {
             Ascii => text.to_ascii_uppercase(),
             Unicode => text.to_uppercase(),
             Turkic => text.replace('i', "İ").to_uppercase(),
+            SimpleTurkic => super::upper(&text.replace('i', "İ")),
         }
     }
 
     /// Returns the title case of `c`, which is its form at the start of a capitalized word.
     fn title(self, c: char) -> String {
         let upper = self.upper(&String::from(c));
-        let from_code = |code: u32| String::from(char::from_u32(code).unwrap_or(c));
         match c {
             _ if self == Ascii || c == 'ŉ' => upper,
             'Ǆ'..='ǆ' => String::from('ǅ'),
@@ -88,9 +99,9 @@ impl CaseRules {
             // Georgian uses capitals only for whole words.
             '\u{10d0}'..='\u{10ff}' => String::from(c),
             // A Greek iota subscript remains a subscript.
-            '\u{1f80}'..='\u{1faf}' => from_code(u32::from(c) | 0x8),
-            'ᾳ' | 'ῃ' | 'ῳ' => from_code(u32::from(c) + 9),
-            'ᾼ' | 'ῌ' | 'ῼ' => String::from(c),
+            '\u{1f80}'..='\u{1faf}' | 'ᾳ' | 'ῃ' | 'ῳ' | 'ᾼ' | 'ῌ' | 'ῼ' => {
+                uppercase_char(c).into()
+            }
             // Only the first letter of a ligature becomes a capital.
             _ => {
                 let (first, rest) = upper.split_at(upper.chars().next().map_or(0, char::len_utf8));
@@ -100,6 +111,14 @@ impl CaseRules {
     }
 
     fn initcap(self, text: &str) -> String {
+        if self == SimpleTurkic {
+            let lower = |c| if c == 'I' { 'ı' } else { lowercase_char(c) };
+            return capitalize_words(
+                text,
+                lower,
+                |c| if c == 'i' { 'İ' } else { uppercase_char(c) },
+            );
+        }
         let ends_word = |c: char| match self {
             Ascii => !c.is_ascii_alphanumeric(),
             // Unicode's word boundaries keep contractions and identifiers together.

@@ -1,7 +1,7 @@
 //! The built-in scalar and set-returning functions, grouped by data type. Each module declares its
 //! entries of the function table and implements them.
 
-mod array;
+pub(crate) mod array;
 pub mod bit_string;
 pub(crate) mod c_locale;
 mod catalog;

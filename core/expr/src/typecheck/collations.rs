@@ -1,14 +1,20 @@
 //! Collation derivation (PostgreSQL manual, "Collation Support").
 //!
 //! Operators and functions are resolved without regard to collations. The collation of their
-//! operands is [derived](derive) beforehand, and [applied](apply) to the finished node:
+//! operands is [derived](derive) beforehand, and [applied](ExprBuilder::apply_collation) to the finished node:
 //!
 //! 1. A `COLLATE` clause in any operand wins. Two different ones are an error.
 //! 2. Otherwise any collation wins over the default. Two different ones give an indeterminate
 //!    collation, which is an error only where one is needed.
+//!
+//! In a database with the locale of a language, a string with the default collation has either a
+//! plain type or one that names that collation. Columns have the latter, and the results of
+//! functions the former. An operation that depends on the order of plain strings
+//! [gives](ExprBuilder::with_default_collation) them the collation first, because a plain type
+//! compares bytes.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::collation::{Collation, Ctype};
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_types::collation::{Collation, Ctype, LOCALES_SINCE};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::ExprBuilder;
@@ -17,7 +23,7 @@ use crate::functions::c_locale;
 use crate::functions::collated_case::CaseRules;
 use crate::functions::regexp;
 use crate::operator::{self, OperatorAction};
-use crate::tree::Expr;
+use crate::tree::{CompareOp, Expr};
 
 const EXPLICIT_HINT: &str = "Use the COLLATE clause to set the collation explicitly.";
 
@@ -31,7 +37,7 @@ const SUBSTRING_SEARCHES: [&str; 7] = [
     "strpos",
 ];
 
-/// The array functions that test elements for equality. They do not know the elements' type.
+/// The array functions that test elements for equality.
 const ARRAY_SEARCHES: [&str; 7] = [
     "array_position",
     "array_positions",
@@ -43,7 +49,7 @@ const ARRAY_SEARCHES: [&str; 7] = [
 ];
 
 impl Expr {
-    /// Returns the expression with an implicit `collation`, where `None` is the default. It is
+    /// Returns the expression with an implicit `collation`, or a plain type for `None`. It is
     /// unchanged if its type is not collatable.
     #[must_use]
     pub fn with_collation(self, collation: Option<Collation>) -> Expr {
@@ -105,7 +111,7 @@ impl ExprBuilder {
         if ty.is_collatable() {
             return Ok(ty.with_collation(Some(collation)));
         }
-        if matches!(ty, SqlType::Citext | SqlType::CitextArray) {
+        if matches!(ty.uncollated(), SqlType::Citext | SqlType::CitextArray) {
             return Err(SqlError::unsupported("a collation for citext"));
         }
         let message = format!("collations are not supported by type {}", ty.sql_name());
@@ -120,6 +126,40 @@ impl ExprBuilder {
         derive(args)
     }
 
+    /// Returns the type of a column or field that is declared as `ty`. A string without a collation
+    /// gets the default one, except that `name` has `C`.
+    pub fn column_type(&self, ty: SqlType) -> SqlType {
+        match ty {
+            SqlType::Collated(_) | SqlType::Name | SqlType::NameArray => ty,
+            _ if is_string(ty) => ty.with_collation(self.locale.collation()),
+            _ => ty,
+        }
+    }
+
+    /// Returns `expr` with the default collation if it is a plain string, so that it sorts as the
+    /// database does.
+    pub fn with_default_collation(&self, expr: Expr) -> Expr {
+        if expr.ty().collation().is_some() {
+            return expr;
+        }
+        let order = self.default_order(std::iter::once(&expr));
+        relabeled(expr, order)
+    }
+
+    /// Returns the collation that orders `operands`, none of which has a declared one. Returns `None`
+    /// if their bytes do.
+    pub(super) fn default_order<'e>(
+        &self,
+        mut operands: impl Iterator<Item = &'e Expr> + Clone,
+    ) -> Option<Collation> {
+        if !self.locale.has_language() || !operands.clone().any(|of| is_string(of.ty())) {
+            return None;
+        }
+        let has_c =
+            operands.clone().any(derives_from_name) && !operands.any(Expr::has_explicit_collation);
+        if has_c { None } else { self.locale.collation() }
+    }
+
     /// Returns the locale of an operation on `operands`.
     pub(super) fn derive_locale<'e>(
         &self,
@@ -127,15 +167,150 @@ impl ExprBuilder {
     ) -> SqlResult<OperationLocale> {
         let mut operands = operands.into_iter();
         let collation = derive(operands.clone())?;
-        let is_ascii = match collation {
-            Some(collation) => CaseRules::of(collation) == CaseRules::Ascii,
+        let case = match collation {
+            Some(collation) => Some(collation),
             // The type `name` has the collation `C`, which only a `COLLATE` clause overrides.
-            None => {
-                self.ctype == Ctype::Ascii
-                    || operands.clone().any(is_name) && !operands.any(Expr::has_explicit_collation)
+            None if operands.clone().any(is_name)
+                && !operands.clone().any(Expr::has_explicit_collation) =>
+            {
+                Some(Collation::c())
             }
+            _ if operands.any(|of| is_string(of.ty()) || of.ty() == SqlType::Unknown) => {
+                self.locale.case_collation()
+            }
+            _ => None,
         };
-        Ok(OperationLocale { collation, is_ascii, database: self.ctype })
+        Ok(OperationLocale { collation, case })
+    }
+
+    /// Like [`Self::apply_collation`], for an operation that may convert case or classify characters.
+    pub(super) fn apply_locale(&self, mut expr: Expr, locale: OperationLocale) -> SqlResult<Expr> {
+        apply_case(&mut expr, locale.case)?;
+        if self.locale.ctype == Ctype::Ascii
+            && let Expr::AnyArray { op: OperatorAction::Call(function), .. }
+            | Expr::Call { function: Entry::Listed(function), .. } = &mut expr
+        {
+            *function = c_locale::version_of(function.oid).unwrap_or(function);
+        }
+        self.apply_collation(expr, locale.collation)
+    }
+
+    /// Makes the operation `expr` use the `collation` that was derived from its operands, and gives
+    /// that to its result.
+    pub(super) fn apply_collation(
+        &self,
+        mut expr: Expr,
+        collation: Option<Collation>,
+    ) -> SqlResult<Expr> {
+        let Some(collation) = collation else {
+            self.apply_default_order(&mut expr);
+            // `COLLATE "default"` can have overridden the collation of an operand.
+            let is_overridden = expr.ty().declared_collation().is_some();
+            return Ok(if is_overridden { expr.with_collation(None) } else { expr });
+        };
+        match &expr {
+            Expr::Compare { .. }
+            | Expr::IsDistinct { .. }
+            | Expr::NullIf { .. }
+            | Expr::InList { .. }
+            | Expr::AnyArray { op: OperatorAction::Compare(_), .. } => {
+                check_determinate(Some(collation), "string comparison")?;
+                relabel_operands(&mut expr, Some(collation));
+            }
+            Expr::Like { case_insensitive, .. }
+            | Expr::AnyArray { op: OperatorAction::Like { case_insensitive, .. }, .. } => {
+                check_deterministic(collation, if *case_insensitive { "ILIKE" } else { "LIKE" })?;
+            }
+            Expr::AnyArray { op: OperatorAction::Call(function), .. }
+            | Expr::Call { function: Entry::Listed(function), .. } => {
+                let function = *function;
+                let name = &*function.name;
+                if name.starts_with("regexp_")
+                    || matches!(operator::name_of(function), Some("~" | "~*" | "!~" | "!~*"))
+                {
+                    check_deterministic(collation, "regular expressions")?;
+                } else if SUBSTRING_SEARCHES.contains(&name) {
+                    check_deterministic(collation, "substring searches")?;
+                } else if ARRAY_SEARCHES.contains(&name) && !collation.def().is_deterministic
+                    || name == "width_bucket" && collation.is_icu()
+                {
+                    let feature =
+                        format_args!("{name}() with collation \"{}\"", collation.def().name);
+                    self.cluster_format.check_feature(LOCALES_SINCE, feature)?;
+                    relabel_operands(&mut expr, Some(collation));
+                }
+            }
+            _ => {}
+        }
+        Ok(expr.with_collation(Some(collation)))
+    }
+
+    /// Makes `expr` use the default collation if it compares strings without a declared one.
+    fn apply_default_order(&self, expr: &mut Expr) {
+        let is_equality = match &*expr {
+            Expr::Compare { op, .. } | Expr::AnyArray { op: OperatorAction::Compare(op), .. } => {
+                matches!(op, CompareOp::Eq | CompareOp::Ne)
+            }
+            Expr::IsDistinct { .. } | Expr::NullIf { .. } | Expr::InList { .. } => true,
+            Expr::Call { function, .. } if function.name == "width_bucket" => false,
+            Expr::Call { function, args } if ARRAY_SEARCHES.contains(&&*function.name) => {
+                if args.iter().all(|arg| arg.ty().nondeterministic_collation().is_none()) {
+                    return;
+                }
+                true
+            }
+            _ => return,
+        };
+        let operands = expr.children();
+        // The collation does not change the result of a test for equality, but keys and partitions
+        // match only operands that have theirs. An indexed expression has the default one.
+        let is_computed = |of: &&Expr| of.column_position().is_none() && of.reads_columns();
+        let mut own = operands.iter().filter_map(|operand| operand.ty().collation());
+        let order = match own.find(|collation| collation.is_default()) {
+            own @ Some(_) if is_equality => own,
+            None if is_equality && !operands.iter().any(is_computed) => None,
+            _ => self.default_order(operands.iter().copied()),
+        };
+        relabel_operands(expr, order);
+    }
+}
+
+/// Returns whether `ty` is a string type or an array of one.
+fn is_string(ty: SqlType) -> bool {
+    ty.is_collatable() || matches!(ty.uncollated(), SqlType::Citext | SqlType::CitextArray)
+}
+
+/// Like [`Expr::with_collation`], but changes the type of a statement's own parameter in place, so
+/// that it remains a literal key. Other parameters are later replaced with expressions of their type.
+pub(super) fn relabeled(expr: Expr, collation: Option<Collation>) -> Expr {
+    match expr {
+        Expr::Param { index, ty } if index < limits::PARAMS_MAX => {
+            Expr::Param { index, ty: ty.with_collation(collation) }
+        }
+        expr => expr.with_collation(collation),
+    }
+}
+
+/// Gives `collation` to the operands of `expr`. An operand that already sorts in this way stays as it
+/// is, so that indexes match it.
+fn relabel_operands(expr: &mut Expr, collation: Option<Collation>) {
+    let order = collation.filter(|collation| collation.is_icu());
+    for operand in expr.children_mut() {
+        if operand.ty().sort_collation() != order {
+            *operand = relabeled(super::take(operand), collation);
+        }
+    }
+}
+
+/// Returns whether `expr` has the collation `C` because it is computed from a value of type `name`.
+fn derives_from_name(expr: &Expr) -> bool {
+    match expr.ty() {
+        SqlType::Name | SqlType::NameArray => true,
+        ty => {
+            ty.is_collatable()
+                && ty.collation().is_none()
+                && expr.children().into_iter().any(derives_from_name)
+        }
     }
 }
 
@@ -154,53 +329,36 @@ fn is_name(expr: &Expr) -> bool {
 pub(super) struct OperationLocale {
     /// `None` for the default collation.
     collation: Option<Collation>,
-    /// Whether only A to Z are letters.
-    is_ascii: bool,
-    /// The classification for the functions that ignore collations.
-    database: Ctype,
+    /// A collation with the case mappings of the operation, or `None` for those of a plain type.
+    case: Option<Collation>,
 }
 
-impl OperationLocale {
-    /// Like [`apply`], for an operation that may convert case or classify characters.
-    pub fn apply(self, expr: Expr) -> SqlResult<Expr> {
-        let mut expr = apply(expr, self.collation)?;
-        let mut operation = &mut expr;
-        if let Expr::Collate { input, explicit: false, .. } = operation {
-            operation = input;
-        }
-        if self.is_ascii {
-            restrict_to_ascii(operation);
-        }
-        if self.database == Ctype::Ascii
-            && let Expr::AnyArray { op: OperatorAction::Call(function), .. }
-            | Expr::Call { function: Entry::Listed(function), .. } = operation
-        {
-            *function = c_locale::version_of(function.oid).unwrap_or(function);
-        }
-        Ok(expr)
-    }
-}
-
-/// Makes `operation` treat only A to Z as letters. The choice is part of the expression, so that a
-/// replica can evaluate an index key or a constraint without knowing its database.
-fn restrict_to_ascii(operation: &mut Expr) {
+/// Makes `operation` use the letters and case mappings of `collation`. The choice is part of the
+/// expression, so that a replica can evaluate an index key or a constraint without knowing its
+/// database.
+fn apply_case(operation: &mut Expr, collation: Option<Collation>) -> SqlResult<()> {
+    let rules = CaseRules::of(collation);
     match operation {
         Expr::Like { input, case_insensitive: true, .. }
         | Expr::AnyArray {
             left: input,
             op: OperatorAction::Like { case_insensitive: true, .. },
             ..
-        } if input.ty().collation().is_none() => {
-            let text = std::mem::replace(&mut **input, Expr::bool(true));
-            **input = text.with_collation(Some(Collation::c()));
+        } if CaseRules::of(input.ty().collation()) != rules => {
+            **input = super::take(input).with_collation(collation);
         }
         Expr::AnyArray { op: OperatorAction::Call(function), .. }
         | Expr::Call { function: Entry::Listed(function), .. } => {
-            let version = CaseRules::Ascii.version_of(function);
-            *function = version.or_else(|| regexp::ascii_version(function)).unwrap_or(function);
+            if let Some(version) = rules.version_of(function) {
+                check_determinate(collation, &format!("{}() function", function.name))?;
+                *function = version;
+            } else if rules == CaseRules::Ascii {
+                *function = regexp::ascii_version(function).unwrap_or(function);
+            }
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// Returns the collation of an operation on `operands`, or `None` if all of them have the default.
@@ -208,70 +366,20 @@ pub(super) fn derive<'e>(
     operands: impl IntoIterator<Item = &'e Expr, IntoIter: Clone>,
 ) -> SqlResult<Option<Collation>> {
     let operands = operands.into_iter();
-    let implicit = operands.clone().map(|of| of.ty().collation()).fold(None, Collation::merge);
+    let declared = operands.clone().map(|operand| operand.ty().declared_collation());
+    let implicit = declared.fold(None, Collation::merge);
     if implicit.is_none() {
         return Ok(None);
     }
     let mut explicit = operands
         .filter(|operand| operand.has_explicit_collation())
-        .map(|operand| operand.ty().collation().unwrap_or_else(Collation::database_default));
+        .map(|operand| operand.ty().declared_collation());
     let Some(first) = explicit.next() else { return Ok(implicit) };
-    let Some(other) = explicit.find(|other| *other != first) else { return Ok(Some(first)) };
-    let (first, other) = (&first.def().name, &other.def().name);
+    let Some(other) = explicit.find(|other| *other != first) else { return Ok(first) };
+    let [first, other] = [first, other].map(|of| of.map_or("default", |of| of.def().name.as_str()));
     let message =
         format!("collation mismatch between explicit collations \"{first}\" and \"{other}\"");
     Err(SqlError::new(SqlState::CollationMismatch, message))
-}
-
-/// Makes the operation `expr` use the `collation` that was derived from its operands, and gives
-/// that to its result.
-pub(super) fn apply(mut expr: Expr, collation: Option<Collation>) -> SqlResult<Expr> {
-    let Some(collation) = collation else { return Ok(expr) };
-    let relabel = |operand: &mut Expr| {
-        *operand = std::mem::replace(operand, Expr::bool(true)).with_collation(Some(collation));
-    };
-    match &mut expr {
-        Expr::Compare { .. }
-        | Expr::IsDistinct { .. }
-        | Expr::NullIf { .. }
-        | Expr::InList { .. }
-        | Expr::AnyArray { op: OperatorAction::Compare(_), .. } => {
-            check_determinate(Some(collation), "string comparison")?;
-            // An operand that already sorts in this way stays as it is, so that indexes match it.
-            let order = Some(collation).filter(|collation| collation.is_icu());
-            let operands = expr.children_mut().into_iter();
-            operands.filter(|operand| operand.ty().sort_collation() != order).for_each(relabel);
-        }
-        Expr::Like { input, case_insensitive, .. }
-        | Expr::AnyArray {
-            left: input, op: OperatorAction::Like { case_insensitive, .. }, ..
-        } => {
-            check_deterministic(collation, if *case_insensitive { "ILIKE" } else { "LIKE" })?;
-            if *case_insensitive {
-                relabel(input);
-            }
-        }
-        Expr::AnyArray { op: OperatorAction::Call(function), .. }
-        | Expr::Call { function: Entry::Listed(function), .. } => {
-            let name = &*function.name;
-            if let Some(collated) = CaseRules::of(collation).version_of(function) {
-                check_determinate(Some(collation), &format!("{name}() function"))?;
-                *function = collated;
-            } else if name.starts_with("regexp_")
-                || matches!(operator::name_of(function), Some("~" | "~*" | "!~" | "!~*"))
-            {
-                check_deterministic(collation, "regular expressions")?;
-            } else if SUBSTRING_SEARCHES.contains(&name) {
-                check_deterministic(collation, "substring searches")?;
-            } else if ARRAY_SEARCHES.contains(&name) {
-                check_deterministic(collation, "array searches")?;
-            } else if name == "width_bucket" && collation.is_icu() {
-                return Err(SqlError::unsupported("width_bucket() with an ICU collation"));
-            }
-        }
-        _ => {}
-    }
-    Ok(expr.with_collation(Some(collation)))
 }
 
 /// Fails with 42P22 if `operation` needs a collation and that is indeterminate.

@@ -33,7 +33,12 @@ impl ExprBuilder {
     /// As [`CompositeType::anonymous`].
     pub fn named_record(&mut self, fields: Vec<(String, Expr)>) -> SqlResult<Expr> {
         let describe = |(name, value): (String, Expr)| {
-            let ty = if value.ty() == SqlType::Unknown { SqlType::Text } else { value.ty() };
+            // A row is compared by the types of its fields, wherever that happens.
+            let value = self.with_default_collation(value);
+            let ty = match value.ty() {
+                SqlType::Unknown => self.column_type(SqlType::Text),
+                ty => ty,
+            };
             (CompositeField { name, ty, typmod: -1 }, value)
         };
         let (described, fields) = fields.into_iter().map(describe).unzip();

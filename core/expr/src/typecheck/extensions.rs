@@ -25,13 +25,13 @@ fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
 /// # Errors
 /// `0A000` if the function returns the elements that it compares.
 pub(super) fn with_folded_elements(name: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
-    let fold = |arg: Expr| match arg.ty() {
+    let fold = |arg: Expr| match arg.ty().uncollated() {
         SqlType::Citext => call(FOLD, vec![arg]),
         SqlType::CitextArray => call(FOLD_ARRAY, vec![arg]),
         _ => Ok(arg),
     };
     match name {
-        _ if args.iter().all(|arg| arg.ty() != SqlType::CitextArray) => Ok(args),
+        _ if args.iter().all(|arg| arg.ty().uncollated() != SqlType::CitextArray) => Ok(args),
         "array_remove" | "array_replace" => {
             Err(SqlError::unsupported(format_args!("{name}() for citext")))
         }

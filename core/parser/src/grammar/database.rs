@@ -1,13 +1,13 @@
 //! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's
 //! `SET` and `RESET` of a parameter.
 //!
-//! All databases have the same encoding, sort order and tablespace. An option that asks for those
-//! is accepted, and one that asks for others is refused.
+//! All databases have the same encoding and tablespace. An option that asks for those is accepted,
+//! and one that asks for others is refused.
 
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::collation::Ctype;
+use basalt_types::collation::LocaleOptions;
 use sqlparser::tokenizer::Token;
 
 use super::{role, schema};
@@ -62,6 +62,7 @@ fn force(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
 fn options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<DatabaseOptions> {
     cursor.consume_keyword("WITH");
     let (mut options, mut seen) = (DatabaseOptions::default(), BTreeSet::new());
+    let (mut provider, mut builtin_locale) = (None, None);
     while matches!(cursor.peek().token, Token::Word(_)) {
         let position = cursor.unexpected().fields.position;
         let syntax_error = |message: String| {
@@ -86,19 +87,48 @@ fn options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<DatabaseOptions> 
             "tablespace" => value.map_or(Ok(()), check_tablespace)?,
             "owner" if is_new => options.owner = value.map(str::to_owned),
             "template" if is_new => options.template = value.map(str::to_owned),
-            _ if is_new && FIXED_OPTIONS.contains(&&*name) => {
+            "locale" if is_new => options.locale.locale = value.map(str::to_owned),
+            "lc_collate" if is_new => options.locale.lc_collate = value.map(str::to_owned),
+            "lc_ctype" if is_new => options.locale.lc_ctype = value.map(str::to_owned),
+            "icu_locale" if is_new => options.locale.icu_locale = value.map(str::to_owned),
+            "locale_provider" if is_new => provider = value.map(str::to_ascii_lowercase),
+            "builtin_locale" if is_new => builtin_locale = value.map(str::to_owned),
+            // The version only records the rules that another server used.
+            "collation_version" if is_new => {}
+            "encoding" | "icu_rules" | "strategy" | "oid" if is_new => {
                 value.map_or(Ok(()), |value| check_fixed(&name, value))?;
-                // `LC_CTYPE` overrides `LOCALE`, whichever comes first.
-                match &*name {
-                    "lc_ctype" => options.ctype = value.map(ctype).or(options.ctype),
-                    "locale" => options.ctype = options.ctype.or(value.map(ctype)),
-                    _ => {}
-                }
             }
             _ => return syntax_error(format!("option \"{name}\" not recognized")),
         }
     }
+    set_provider(&mut options.locale, provider.as_deref(), builtin_locale)?;
     Ok(options)
+}
+
+/// Applies the options `LOCALE_PROVIDER` and `BUILTIN_LOCALE` to `locale`.
+fn set_provider(
+    locale: &mut LocaleOptions,
+    provider: Option<&str>,
+    builtin_locale: Option<String>,
+) -> SqlResult<()> {
+    let invalid = |message: &str| Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
+    locale.uses_icu = provider.map(|name| name == "icu");
+    match provider {
+        // The locales of this provider sort by code point, as those of the same names in libc do.
+        Some("builtin") => {
+            let Some(name) = builtin_locale.or_else(|| locale.locale.clone()) else {
+                return invalid("LOCALE or BUILTIN_LOCALE must be specified");
+            };
+            check_fixed("builtin_locale", &name)?;
+            (locale.lc_collate, locale.lc_ctype) = (Some(name.clone()), Some(name));
+            Ok(())
+        }
+        _ if builtin_locale.is_some() => {
+            invalid("BUILTIN_LOCALE cannot be specified unless locale provider is builtin")
+        }
+        None | Some("icu" | "libc") => Ok(()),
+        Some(other) => invalid(&format!("unrecognized locale provider: {other}")),
+    }
 }
 
 /// Parses the value of an option, which is `None` for `DEFAULT`.
@@ -110,11 +140,6 @@ fn value(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
         return role::integer(cursor).map(|number| Some(number.to_string()));
     }
     cursor.optional_string().map_or_else(|| cursor.name(), Ok).map(Some)
-}
-
-/// Returns the character classification of a `locale` that [`check_fixed`] has accepted.
-fn ctype(locale: &str) -> Ctype {
-    if locale.ends_with('8') { Ctype::Unicode } else { Ctype::Ascii }
 }
 
 fn boolean(name: &str, value: Option<&str>) -> SqlResult<Option<bool>> {
@@ -132,26 +157,12 @@ fn integer(name: &str, value: Option<&str>) -> SqlResult<Option<i32>> {
     value.map(|text| text.parse().map_err(invalid)).transpose()
 }
 
-/// The options of `CREATE DATABASE` that [`check_fixed`] validates.
-const FIXED_OPTIONS: [&str; 9] = [
-    "encoding",
-    "locale",
-    "lc_collate",
-    "lc_ctype",
-    "locale_provider",
-    "icu_locale",
-    "collation_version",
-    "strategy",
-    "oid",
-];
-
 /// Fails with 0A000 unless `value` is a supported setting of the option `name`.
 fn check_fixed(name: &str, value: &str) -> SqlResult<()> {
     let plain: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
     let hint = match (name, &*plain.to_ascii_lowercase()) {
         ("encoding", "utf8" | "unicode" | "6")
-        | ("locale" | "lc_collate" | "lc_ctype", "c" | "posix" | "cutf8")
-        | ("locale_provider", "libc")
+        | ("builtin_locale", "c" | "cutf8")
         | ("strategy", "wallog" | "filecopy") => return Ok(()),
         ("strategy", _) => {
             let message = format!("invalid create database strategy \"{value}\"");
@@ -161,8 +172,8 @@ fn check_fixed(name: &str, value: &str) -> SqlResult<()> {
         ("encoding", _) => {
             "Use ENCODING 'UTF8', and client_encoding for clients that need another."
         }
-        ("oid", _) => "Omit the option.",
-        _ => "Use LOCALE 'C', which sorts text by code point.",
+        ("builtin_locale", _) => "Use BUILTIN_LOCALE 'C.UTF-8'.",
+        _ => "Omit the option.",
     };
     let option = name.to_ascii_uppercase();
     Err(SqlError::unsupported(format_args!("a database with {option} \"{value}\"")).with_hint(hint))

@@ -35,7 +35,7 @@ pub(super) fn provided_variant(
         let oid = resolve_aggregate(name, types).ok()?.oid;
         return Extension::of_oid(oid).map(|_| oid);
     }
-    if !types.contains(&SqlType::Citext) {
+    if types.iter().all(|ty| ty.uncollated() != SqlType::Citext) {
         return None;
     }
     let oid = overload::resolve_function(name, types, installed).ok()?.oid;
@@ -61,7 +61,7 @@ impl Binder<'_> {
     /// # Errors
     /// `0A000` in that case if the statement stores its text, which does not record the choice.
     pub(super) fn visible_operand(&mut self, operand: Expr) -> SqlResult<Expr> {
-        if operand.ty() == SqlType::Citext && self.is_citext_hidden()? {
+        if operand.ty().uncollated() == SqlType::Citext && self.is_citext_hidden()? {
             return self.exprs.coerce(operand, SqlType::Text, -1, CastContext::Explicit);
         }
         Ok(operand)
@@ -69,7 +69,7 @@ impl Binder<'_> {
 
     /// Like [`Binder::visible_operand`], for an array whose elements are the operands.
     pub(super) fn visible_elements(&mut self, array: Expr) -> SqlResult<Expr> {
-        if array.ty() == SqlType::CitextArray && self.is_citext_hidden()? {
+        if array.ty().uncollated() == SqlType::CitextArray && self.is_citext_hidden()? {
             return self.exprs.coerce(array, SqlType::TextArray, -1, CastContext::Explicit);
         }
         Ok(array)
@@ -135,7 +135,7 @@ impl Binder<'_> {
         args: Vec<Expr>,
     ) -> SqlResult<Vec<Expr>> {
         let has_both_forms = || name.name == "nullif" || has_citext_variant(&name.name);
-        let has_citext = args.iter().any(|arg| arg.ty() == SqlType::Citext);
+        let has_citext = args.iter().any(|arg| arg.ty().uncollated() == SqlType::Citext);
         if name.schema.is_some() || !has_citext || !has_both_forms() {
             return Ok(args);
         }

@@ -377,7 +377,7 @@ impl<'a> Binder<'a> {
         let mut exprs = ExprBuilder::new(ParamTypes::declared(params), context.style.clone());
         exprs.literal_time = context.definition.map(|session| session.transaction_time);
         exprs.cluster_format = context.catalog.cluster_format();
-        exprs.ctype = context.catalog.ctype();
+        exprs.locale = context.catalog.locale();
         exprs.installed = context.catalog.extensions().iter().map(|def| def.extension).collect();
         Binder {
             context,

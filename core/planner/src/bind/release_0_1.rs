@@ -17,7 +17,7 @@ use basalt_catalog::stored_tree;
 use basalt_parser::{Source, parse_expression};
 use basalt_plan::catalog::Relation;
 use basalt_plan::selectivity::TableProfile;
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
@@ -89,8 +89,8 @@ impl basalt_plan::catalog::Catalog for ImportedDatabase<'_> {
     fn database_name(&self) -> &str {
         self.0.database_name()
     }
-    fn ctype(&self) -> Ctype {
-        self.0.ctype()
+    fn locale(&self) -> DatabaseLocale {
+        self.0.locale()
     }
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
         let table = self.0.lookup(Some(schema), name).cloned().map(Relation::Table);

@@ -258,7 +258,8 @@ impl Binder<'_> {
         if !is_immutable(&bound) || self.calls_mutable_routine(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
-        self.exprs.output(bound)
+        let key = self.exprs.output(bound)?;
+        Ok(self.exprs.with_default_collation(key))
     }
 
     /// Binds the predicate of a partial index, which must be boolean and immutable (`42P17`).

@@ -188,7 +188,7 @@ impl Line<'_> {
                 continue;
             }
             let text = utf8(bytes).map_err(|error| self.error(copy, error))?;
-            let is_text = matches!(column.ty, SqlType::Text | SqlType::Varchar);
+            let is_text = matches!(column.ty.uncollated(), SqlType::Text | SqlType::Varchar);
             if is_text && column.typmod < 0 && !bytes.contains(&0) {
                 batch.values.push_stored(Some(bytes));
                 continue;

@@ -271,7 +271,7 @@ static COMMON_SETTINGS: &[Setting] = &[
     reported("is_superuser", "off", SettingKind::Fixed, "Whether the user is the superuser."),
     row("jit", "off", SettingKind::Bool, "Not used: nothing is compiled."),
     row("join_collapse_limit", "8", int(1, i32::MAX as i64), "Not used by the planner."),
-    row("lc_collate", "C", SettingKind::Fixed, "Collation order: by byte value."),
+    row("lc_collate", "C", SettingKind::Fixed, "Locale for the order of text."),
     row("lc_ctype", "C.UTF-8", SettingKind::Fixed, "Locale for character classification."),
     row("lc_messages", "C", SettingKind::Text, "Language of messages: English."),
     row("lc_monetary", "C", SettingKind::Locale, "Locale for monetary amounts."),

@@ -142,7 +142,7 @@ impl Authenticator for FakeEngine {
         Ok(crate::SessionDatabase {
             id,
             name: "basalt".into(),
-            ctype: Default::default(),
+            locale: Default::default(),
             settings: Vec::new(),
         })
     }

@@ -19,7 +19,7 @@ use basalt_plan::selectivity::{KnownValues, TableProfile};
 use basalt_planner::bind::CATALOG_SCHEMA;
 use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::SqlType;
-use basalt_types::collation::Ctype;
+use basalt_types::collation::DatabaseLocale;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
@@ -110,8 +110,8 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.database_name()
     }
 
-    fn ctype(&self) -> Ctype {
-        self.ring.catalog.ctype()
+    fn locale(&self) -> DatabaseLocale {
+        self.ring.catalog.locale()
     }
 
     fn object_oid(&self, ty: SqlType, name: &str, path: &[String]) -> Option<SqlResult<u32>> {

@@ -26,10 +26,10 @@ pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = Entry<'_>> {
 pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
     let row = |Entry { schema, owner, def }: Entry<'_>| {
-        let provider = match def.icu_version {
-            _ if def.oid == DEFAULT_OID => 'd',
-            Some(_) => 'i',
-            None => 'c',
+        let provider = match def.oid {
+            DEFAULT_OID => 'd',
+            _ if def.has_icu_provider() => 'i',
+            _ => 'c',
         };
         let locale = |of: char| if provider == of { text(&*def.locale) } else { Datum::Null };
         vec![

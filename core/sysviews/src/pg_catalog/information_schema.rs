@@ -472,7 +472,7 @@ pub(super) fn data_type(ty: SqlType) -> Cow<'static, str> {
 
 /// Returns the catalog, schema and name of the collation of `ty`, or NULLs if that is the default.
 pub(super) fn collation_names(view: &VirtualTableContext<'_>, ty: SqlType) -> [Datum; 3] {
-    let (schema, name) = match ty.collation().map(|collation| collation.def()) {
+    let (schema, name) = match ty.declared_collation().map(|collation| collation.def()) {
         Some(def) => (super::collations::schema(&view.ring.catalog, def.oid), &*def.name),
         None if matches!(ty, SqlType::Name | SqlType::NameArray) => (PG_CATALOG, "C"),
         None => return [Datum::Null, Datum::Null, Datum::Null],

@@ -78,8 +78,11 @@ impl InvertedClass {
             OperatorClass::JsonbPaths => 10_091,
             OperatorClass::Defined(_) => self.class.declaration(self.method).map_or(0, |of| of.oid),
             OperatorClass::Scalar => {
-                let ty =
-                    if self.ty == SqlType::Citext { SqlType::Text } else { self.ty.uncollated() };
+                let ty = if self.ty.uncollated() == SqlType::Citext {
+                    SqlType::Text
+                } else {
+                    self.ty.uncollated()
+                };
                 first + 1 + scalar_types().take_while(|known| *known != ty).count() as u32
             }
         }

@@ -50,6 +50,11 @@ pub(super) fn language_tag(locale: &str) -> String {
     tag
 }
 
+/// Returns whether the language of a locale has a dotted and a dotless `i` in both cases.
+pub(super) fn is_turkic(locale: &str) -> bool {
+    matches!(language_tag(locale).split('-').next(), Some("tr" | "az"))
+}
+
 /// Creates the collator for a locale ID. A language without rules of its own gets the root rules.
 ///
 /// Errors: 22023 for an invalid ID, 0A000 for a setting that ICU4X does not offer.

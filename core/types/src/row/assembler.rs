@@ -70,7 +70,7 @@ impl RowAssembler {
     /// otherwise.
     #[inline]
     pub fn push_simple_text(&mut self, ty: SqlType, typmod: i32, text: &[u8]) -> bool {
-        let start = self.bytes.len();
+        let (start, ty) = (self.bytes.len(), ty.uncollated());
         if matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar) {
             let length = usize::try_from(typmod - 4).ok().filter(|_| ty != SqlType::Text);
             if length.is_some_and(|length| text.len() > length)

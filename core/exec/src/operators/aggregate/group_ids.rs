@@ -110,7 +110,7 @@ impl ValueDictionary {
                 bools.iter().map(|value| codes.insert((*value).into()) as u32 + 1).collect()
             }
             Values::Texts { text, ends } => {
-                let is_padded = values.ty() == SqlType::Bpchar;
+                let is_padded = values.ty().uncollated() == SqlType::Bpchar;
                 let (mut start, mut ids) = (0, Vec::with_capacity(ends.len()));
                 for end in ends {
                     let text = &text[start..*end];

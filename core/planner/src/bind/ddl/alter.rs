@@ -346,6 +346,7 @@ impl DdlBinder<'_, '_> {
         let NewColumnType { data_type, collation, using } = new;
         let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
         let ty = collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
+        let ty = self.exprs.column_type(ty);
         check_no_generated_dependency(state, at)?;
         let old = state.draft.columns[at].clone();
         let before = draft_scope(&table_draft(&state.table))?;

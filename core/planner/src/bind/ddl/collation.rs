@@ -3,9 +3,10 @@
 use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CollationRequest, DdlRequest};
+use basalt_expr::CaseRules;
 use basalt_parser::CollationStmt;
 use basalt_plan::Ddl;
-use basalt_types::collation::{CollationDef, DEFAULT_OID, ICU_VERSION};
+use basalt_types::collation::{Collation, CollationDef, DEFAULT_OID, ICU_VERSION};
 use basalt_types::{Datum, SqlType, text_format};
 
 use super::DdlBinder;
@@ -45,6 +46,7 @@ impl DdlBinder<'_, '_> {
                 return self.drop_collations(names, *if_exists, *cascade);
             }
         };
+        self.check_collation_format(&def)?;
         let (schema, def) =
             (self.creation_schema(name)?, CollationDef { name: name.name.clone(), ..def });
         let request = CollationRequest::Create { schema, def, if_not_exists };
@@ -122,9 +124,8 @@ fn definition(options: &[(String, String)]) -> SqlResult<CollationDef> {
         "icu" => (required(locale, "locale")?, Some(ICU_VERSION.to_owned())),
         "libc" => {
             let collate = required(locale.or(collate), "lc_collate")?;
-            check_libc_locale(&required(locale.or(ctype), "lc_ctype")?, is_deterministic)?;
-            check_libc_locale(&collate, is_deterministic)?;
-            (collate, None)
+            let ctype = required(locale.or(ctype), "lc_ctype")?;
+            return libc_definition(&collate, &ctype, is_deterministic);
         }
         other => {
             return Err(invalid_definition(format!("unrecognized collation provider: {other}")));
@@ -135,15 +136,19 @@ fn definition(options: &[(String, String)]) -> SqlResult<CollationDef> {
     Ok(def)
 }
 
-/// Checks that a locale of the C library is the same on every machine.
-fn check_libc_locale(locale: &str, is_deterministic: bool) -> SqlResult<()> {
+/// Returns the definition of a collation with the locales `collate` and `ctype` of the C library.
+fn libc_definition(collate: &str, ctype: &str, is_deterministic: bool) -> SqlResult<CollationDef> {
     if !is_deterministic {
         let message = "nondeterministic collations not supported with this provider";
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }
-    if matches!(locale, "C" | "POSIX") {
-        return Ok(());
+    let def = CollationDef::of_libc_locale(collate)?;
+    // A collation stores one locale, which also determines the case of letters.
+    let case = |def: &CollationDef| CaseRules::of(Some(Collation::intern(def.clone())));
+    if case(&def) == case(&CollationDef::of_libc_locale(ctype)?) {
+        return Ok(def);
     }
-    Err(SqlError::unsupported(format_args!("the libc locale \"{locale}\""))
-        .with_hint("Use provider = icu."))
+    let feature =
+        format_args!("a collation with LC_COLLATE \"{collate}\" and LC_CTYPE \"{ctype}\"");
+    Err(SqlError::unsupported(feature).with_hint("Use the same locale for both."))
 }

@@ -136,7 +136,7 @@ impl DdlBinder<'_, '_> {
                     .resolve_type(&column.data_type)
                     .map_err(|error| self.with_position(error, column.name.span))?,
             };
-        let index = table.columns.len() as ColumnIndex;
+        let (index, ty) = (table.columns.len() as ColumnIndex, self.exprs.column_type(ty));
         table.columns.push(ColumnDef { domain, ..ColumnDef::plain(name, ty, typmod) });
         if let Some(ty) = serial {
             self.add_serial(table, index, ty);

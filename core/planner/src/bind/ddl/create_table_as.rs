@@ -49,7 +49,8 @@ impl DdlBinder<'_, '_> {
             return already_exists(name, stmt.if_not_exists, tag);
         }
         let too_many = "too many column names were specified";
-        let columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        let mut columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        columns.iter_mut().for_each(|column| column.ty = self.exprs.column_type(column.ty));
         check_column_count(columns.len())?;
         for (at, column) in columns.iter().enumerate() {
             if columns[..at].iter().any(|other| other.name == column.name) {

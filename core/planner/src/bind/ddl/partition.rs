@@ -69,6 +69,7 @@ impl DdlBinder<'_, '_> {
         let (column, expression) = match value {
             Expr::Column { index, .. } => (table.columns[index].name.clone(), None),
             value => {
+                let value = self.exprs.with_default_collation(value);
                 let encoded = self.encode_index_expression(|_| Ok(value))?;
                 (String::new(), Some(basalt_catalog::ddl::IndexExpression { calls, ..encoded }))
             }

@@ -123,6 +123,7 @@ impl DdlBinder<'_, '_> {
     fn attribute(&mut self, def: &AttributeDef) -> SqlResult<Attribute> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(&def.data_type)?;
         let ty = def.collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
+        let ty = self.exprs.column_type(ty);
         Ok(Attribute { field: CompositeField { name: def.name.clone(), ty, typmod }, domain })
     }
 

@@ -4,7 +4,7 @@ use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::ExprBuilder;
 use basalt_types::SqlType;
-use basalt_types::collation::{Collation, CollationDef};
+use basalt_types::collation::{Collation, CollationDef, DEFAULT_OID};
 
 use crate::bind::{Binder, CATALOG_SCHEMA};
 
@@ -14,10 +14,10 @@ impl Binder<'_> {
     /// # Errors
     /// `42704` if there is none.
     pub(in crate::bind) fn collation(&mut self, name: &QualifiedName) -> SqlResult<Collation> {
-        if name.schema.as_deref().is_none_or(|schema| schema == CATALOG_SCHEMA)
-            && let Some(def) = CollationDef::predefined_named(&name.name)
-        {
-            return Ok(Collation::intern(def));
+        let may_be_predefined = name.schema.as_deref().is_none_or(|of| of == CATALOG_SCHEMA);
+        if may_be_predefined && let Some(def) = CollationDef::predefined_named(&name.name) {
+            let default = self.exprs.locale.collation().filter(|_| def.oid == DEFAULT_OID);
+            return Ok(default.unwrap_or_else(|| Collation::intern(def)));
         }
         let catalog = self.context.catalog;
         self.require_schema_usage(name);
@@ -28,6 +28,11 @@ impl Binder<'_> {
         };
         let Some((found, def)) = found.as_ref().and_then(|found| Some((found, found.collation()?)))
         else {
+            // These come last, because a user may have defined `en_US` as an ICU collation.
+            if may_be_predefined && let Some(def) = CollationDef::libc_named(&name.name) {
+                self.check_collation_format(&def)?;
+                return Ok(Collation::intern(def));
+            }
             let message =
                 format!("collation \"{}\" for encoding \"UTF8\" does not exist", name.display());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
@@ -35,6 +40,12 @@ impl Binder<'_> {
         self.access.relations.definitions.push(found.version);
         self.record_reference(name, def.oid);
         Ok(Collation::intern(def.clone()))
+    }
+
+    /// Fails with `0A000` if the collation `def` is newer than the format of the cluster.
+    pub(in crate::bind) fn check_collation_format(&self, def: &CollationDef) -> SqlResult<()> {
+        let feature = format_args!("the libc locale \"{}\"", def.locale);
+        self.exprs.cluster_format.check_feature(def.since(), feature)
     }
 
     /// Returns the type of a column, attribute or domain that is declared as `ty COLLATE name`.

@@ -516,6 +516,12 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let uncoerced = args.clone();
+        // These aggregates compare their arguments. `DISTINCT` also passes them on in sorted order.
+        let is_min_max = matches!(&*name.name, "min" | "max");
+        if is_min_max || !call.within_group.is_empty() || arguments.distinct && name.name != "count"
+        {
+            args = args.into_iter().map(|arg| self.exprs.with_default_collation(arg)).collect();
+        }
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
         let aggregate = if call.is_keyword && types.last() == Some(&SqlType::Jsonb) {
             resolve_aggregate(&name.name.replacen("json", "jsonb", 1), &types)?
@@ -556,7 +562,7 @@ impl Binder<'_> {
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => {
-                vec![crate::bind::query::sort_key(sorted.clone(), key)?]
+                vec![crate::bind::query::sort_key(&self.exprs, sorted.clone(), key)?]
             }
             // Removing duplicates sorts the values in their stored form, which is not their order.
             ([], Some(_))
@@ -627,7 +633,7 @@ impl Binder<'_> {
                         SqlError::new(SqlState::InvalidColumnReference, message)
                     })?;
                 }
-                keys.push(crate::bind::query::sort_key(expr, key)?);
+                keys.push(crate::bind::query::sort_key(&self.exprs, expr, key)?);
             }
         }
         Ok(keys)

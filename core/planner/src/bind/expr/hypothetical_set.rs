@@ -92,7 +92,7 @@ impl Binder<'_> {
         {
             self.exprs.unify("WITHIN GROUP", &mut [&mut key, &mut value])?;
             at.add_direct_argument(&mut value);
-            row.push((sort_key(key, written)?, value));
+            row.push((sort_key(&self.exprs, key, written)?, value));
         }
         Ok(row)
     }

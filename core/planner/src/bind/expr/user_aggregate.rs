@@ -101,7 +101,7 @@ impl Binder<'_> {
         // PostgreSQL removes duplicates by sorting, which the transition function can observe.
         if arguments.distinct {
             let key = |input: &Expr| SortKey {
-                expr: input.clone(),
+                expr: self.exprs.with_default_collation(input.clone()),
                 descending: false,
                 nulls_first: false,
             };

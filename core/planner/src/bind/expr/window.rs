@@ -287,7 +287,7 @@ impl Binder<'_> {
             for item in clauses.order {
                 let mut key = self.expr(&item.expr, at)?;
                 self.unknown_to_text(&mut key)?;
-                order.push(sort_key(key, item)?);
+                order.push(sort_key(&self.exprs, key, item)?);
             }
             Ok((partition, order))
         };

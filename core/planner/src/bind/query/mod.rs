@@ -28,7 +28,7 @@ use basalt_ast::{
 use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Required;
-use basalt_expr::typecheck::{check_sort_collation, sort_expression};
+use basalt_expr::typecheck::{ExprBuilder, check_sort_collation, sort_expression};
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
 use basalt_parser::Exclusion;
@@ -364,10 +364,10 @@ impl Binder<'_> {
                     _ if all && matches!(op, SetOperator::Union) => {}
                     _ => return Err(conflict),
                 }
-            } else if ty.collation().is_some() {
+            } else if ty.declared_collation().is_some() {
                 // A type does not show `COLLATE "default"`, which overrides an implicit collation.
                 let is_default = |(input, ty): (&Logical, SqlType)| {
-                    ty.collation().is_none()
+                    ty.declared_collation().is_none()
                         && has_collate_clause(input, index)
                         && !is_subquery_column(input, index)
                 };
@@ -474,7 +474,7 @@ impl Binder<'_> {
                     }
                     None => self.expr(&key.expr, &mut at)?,
                 };
-                keys.push(sort_key(expr, key)?);
+                keys.push(sort_key(&self.exprs, expr, key)?);
             }
             let input = at.attach_subplans(bound.plan, keys.iter_mut().map(|key| &mut key.expr));
             let added = bound.columns.len()..input.width();
@@ -1009,17 +1009,21 @@ pub(super) fn check_orderable(ty: SqlType) -> SqlResult<()> {
 
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
 /// first in descending order.
-pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
+pub(super) fn sort_key(
+    exprs: &ExprBuilder,
+    expr: Expr,
+    item: &ast::OrderByExpr,
+) -> SqlResult<SortKey> {
     check_orderable(expr.ty())?;
     let (expr, descending) = match &item.sort {
-        // These operators compare bytes, as the default collation does.
+        // These operators compare bytes, as a plain string type does.
         Some(SortOrder::Using(operator))
             if matches!(expr.ty().uncollated(), SqlType::Text | SqlType::Varchar)
                 && ["~<~", "~>~"].contains(&&*operator.name) =>
         {
             (expr.with_collation(None), operator.name == "~>~")
         }
-        _ => (expr, is_descending(item)?),
+        _ => (exprs.with_default_collation(expr), is_descending(item)?),
     };
     check_sort_collation(expr.ty())?;
     let expr = sort_expression(expr.without_equivalent_collation().clone())?;

@@ -152,6 +152,9 @@ impl Binder<'_> {
         }
         for (at, column) in first.columns.iter().enumerate() {
             let overall = overload::common_type("UNION", &[column.ty, next.columns[at].ty])?;
+            // The default collation is no other one than that of a plain string.
+            let overall =
+                overall.with_collation(overall.declared_collation().or(column.ty.collation()));
             if overall != column.ty && overall.uncollated() == column.ty.uncollated() {
                 let [own, overall] = [column.ty, overall].map(|ty| {
                     ty.collation().map_or("default".into(), |of| of.def().name.to_string())

@@ -15,6 +15,7 @@ use basalt_expr::{CastContext, Expr};
 use basalt_plan::logical::{AggregateCall, LogicalAggregate, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
+use basalt_types::collation::Collation;
 use basalt_types::stored_tree::Dependency;
 
 use super::aggregate::Grouping;
@@ -217,7 +218,7 @@ impl Binder<'_> {
                     find_or_append(expr, &mut exprs)
                 }
             };
-            keys.push(sort_key(output_column(&exprs, index), order_by)?);
+            keys.push(self.output_sort_key(&exprs, index, order_by)?);
         }
         let (all_distinct, distinct_on_columns) = match distinct {
             DistinctClause::None => (false, None),
@@ -226,6 +227,7 @@ impl Binder<'_> {
                 (false, Some(self.distinct_on(items, &mut exprs, &mut keys)?))
             }
         };
+        move_collations_to_outputs(&mut keys, &mut exprs);
         let total = exprs.len();
         check_target_count(total)?;
         // One `*` can stand for over a thousand columns.
@@ -315,7 +317,7 @@ impl Binder<'_> {
         let items = items.collect::<SqlResult<_>>()?;
         for (item, order_by) in order {
             let index = find_or_append(self.exprs.output(value(item))?, &mut exprs);
-            keys.push(sort_key(output_column(&exprs, index), order_by)?);
+            keys.push(self.output_sort_key(&exprs, index, order_by)?);
         }
         let columns = self.distinct_on(items, &mut exprs, &mut keys)?;
         let input = Box::new(std::mem::replace(plan, Logical::one_row()));
@@ -323,6 +325,27 @@ impl Binder<'_> {
         let input = Box::new(Logical::Distinct { input: Box::new(sorted), columns, rows: 0 });
         (*plan, *distinct) = (Logical::Project { input, exprs: kept }, DistinctClause::None);
         Ok(())
+    }
+
+    /// Returns the column `index` of the projection `exprs`, with the collation by which it sorts.
+    fn sorted_output(&self, exprs: &[Expr], index: usize) -> Expr {
+        let column = output_column(exprs, index);
+        if self.exprs.column_type(column.ty()) == column.ty() {
+            return column;
+        }
+        let sorted = self.exprs.with_default_collation(exprs[index].clone());
+        // A string that is computed from a `name` has the collation `C`.
+        column.with_collation(sorted.ty().collation().or(Some(Collation::c())))
+    }
+
+    /// Builds the sort key of `item`, which stands for the column `index` of the projection `exprs`.
+    fn output_sort_key(
+        &self,
+        exprs: &[Expr],
+        index: usize,
+        item: &ast::OrderByExpr,
+    ) -> SqlResult<SortKey> {
+        sort_key(&self.exprs, self.sorted_output(exprs, index), item)
     }
 
     /// Resolves the `DISTINCT ON` keys `items` to indexes in the projection `exprs`, adding
@@ -359,7 +382,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::InvalidColumnReference, message));
         }
         keys.extend(missing.into_iter().map(|at| SortKey {
-            expr: output_column(exprs, at),
+            expr: self.sorted_output(exprs, at),
             descending: false,
             nulls_first: false,
         }));
@@ -715,6 +738,24 @@ fn find_or_append(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
 
 fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
+}
+
+/// Gives the default collation to the columns of the projection `exprs` that `keys` sort by it. Each
+/// such key becomes a plain column, whose order an index on its expression can provide.
+fn move_collations_to_outputs(keys: &mut [SortKey], exprs: &mut [Expr]) {
+    for position in 0..keys.len() {
+        let Expr::Collate { input, ty, .. } = &keys[position].expr else { continue };
+        let (Some(index), Some(collation)) = (input.column_position(), ty.collation()) else {
+            continue;
+        };
+        // Another key may sort the same column by its bytes.
+        let readers = keys.iter().filter(|key| key.expr.columns().any(|at| at == index));
+        if collation.is_default() && readers.count() == 1 {
+            let value = std::mem::replace(&mut exprs[index], Expr::bool(true));
+            exprs[index] = value.with_collation(Some(collation));
+            keys[position].expr = output_column(exprs, index);
+        }
+    }
 }
 
 /// Returns the name that PostgreSQL gives to an output column without an alias.
