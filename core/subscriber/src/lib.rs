@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`upstream`], `connection_options` | a connection to a publisher, and its TCP and TLS options |
 //! | [`subscription_statement`] | the statements that must talk to a publisher |
+//! | `publisher_locale` | the warning about a publisher that sorts text differently |
 //! | [`supervisor`] | the start, stop and restart of workers, and their statistics |
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
@@ -37,6 +38,7 @@ pub mod cluster_source;
 mod connection_options;
 mod copy_snapshot;
 mod engine;
+mod publisher_locale;
 mod slot_position;
 mod state;
 pub mod subscription_statement;

@@ -18,10 +18,10 @@ use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, Tag, unless_interrupted};
 use basalt_types::{Datum, SqlType};
 
-use crate::cluster_source;
 use crate::engine::SubscriberEngine;
 use crate::upstream::{SessionKind, Upstream};
 use crate::worker_session::{self, literal, quoted, quoted_name};
+use crate::{cluster_source, publisher_locale};
 
 /// The oldest major version of PostgreSQL that can be a publisher.
 const VERSION_MIN: u32 = 15;
@@ -83,6 +83,7 @@ impl Statement<'_> {
             }
         } else {
             self.fetch_tables(&mut upstream, def).await?;
+            self.compare_locales(&mut upstream).await?;
         }
         let Some(slot) = slot else { return self.change_catalog().await };
         // A missing table must not leave a slot behind.
@@ -308,6 +309,15 @@ impl Statement<'_> {
              JOIN listed ancestor ON ancestor.oid = a.relid::oid WHERE ancestor.oid <> l.oid"
         );
         self.request.tables = Some(self.fetch_names(upstream, &sql).await?);
+        Ok(())
+    }
+
+    /// Warns if the publisher's database sorts text differently than this one.
+    async fn compare_locales(&mut self, upstream: &mut Upstream) -> SqlResult<()> {
+        let rows = self.wait(upstream.query(publisher_locale::QUERY)).await?;
+        let own = self.engine.ring_for(self.call.context)?.catalog.locale();
+        let warning = rows.first().and_then(|row| publisher_locale::difference(row, &own));
+        self.notices.extend(warning.map(Notice::warning));
         Ok(())
     }
 
