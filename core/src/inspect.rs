@@ -261,6 +261,7 @@ impl State {
             health: health::measure(self),
             stalled_drains: self.current_governor().map_or(0, |of| of.stalled_drains() as u64),
             transactions: self.transactions.count() as u64,
+            mirror_bytes: self.replicas.mirror_summary().map_or(0, |mirror| mirror.bytes),
             locked_rows: self.transactions.locks.count() as u64,
             rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),
             duplicate_instances: self.rpc.claims.duplicates().count() as u64,

@@ -304,6 +304,7 @@ impl Instance {
         crate::migrations::advance(&self.state);
         crate::analyze::refresh::advance(&self.state);
         crate::expiry::advance(&self.state);
+        crate::follower::mirror::advance(&self.state);
         crate::catalog_lease::advance(&mut self.state.borrow_mut());
         readiness::advance(&self.state);
         crate::notify::advance(&self.state);

@@ -63,6 +63,9 @@ impl State {
             self.decisions.set_term(self.replicas.ring_leader_term(), |_| Default::default());
         }
         self.replicas.shard.iter_mut().for_each(ShardReplica::begin_turn);
+        if let Some(mirror) = &mut self.replicas.mirror {
+            mirror.replica.begin_turn();
+        }
         if let Some(shard) = &mut self.replicas.shard
             && advances(&shard.group)
         {
@@ -265,6 +268,7 @@ impl State {
         let has_more = |shard: &ShardReplica| shard.needs_maintenance() || shard.has_backlog();
         let has_background_work = self.replicas.shard.as_ref().is_some_and(has_more);
         if has_background_work
+            || self.replicas.mirror.as_ref().is_some_and(|mirror| mirror.needs_maintenance())
             || self.transactions.locks.is_releasing()
             || self.env.scheduler.has_waiters()
             || !self.env.garbage.is_empty()

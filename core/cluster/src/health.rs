@@ -30,6 +30,8 @@ pub struct InstanceHealth {
     pub blocked_move_seconds: u64,
     /// Whether the instance has been told to stop, and waits for its open transactions.
     pub is_draining: bool,
+    /// The mirror that the instance keeps, if any.
+    pub mirror: Option<MirrorSummary>,
 }
 
 /// The memory, in bytes, of the lasting rows of a replica set. It excludes logs, old row versions,
@@ -41,6 +43,19 @@ pub struct RowBytes {
     pub by_home: BTreeMap<TierBuckets, u64>,
     /// Whether a large commit is in progress, during which both old and new rows may be counted.
     pub is_committing: bool,
+}
+
+/// A read-only copy of another replica set's rows, from which an idle instance serves its sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MirrorSummary {
+    pub group: GroupId,
+    /// The memory of its rows and indexes, in bytes.
+    pub bytes: u64,
+}
+
+impl MirrorSummary {
+    /// The first format with mirrors.
+    pub const FORMAT: FormatVersion = FormatVersion(5);
 }
 
 /// The in-doubt transactions of one replica set.
@@ -76,7 +91,10 @@ wire_struct!(InstanceHealth {
     is_replica_full,
     blocked_move_seconds,
     is_draining,
+    #[since(5)]
+    mirror,
 });
 wire_struct!(RowBytes { total, by_home, is_committing });
+wire_struct!(MirrorSummary { group, bytes });
 wire_struct!(InDoubtSummary { count, age_seconds, awaited });
 wire_struct!(Machine { id, memory });

@@ -51,10 +51,11 @@ pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 pub const HISTORY_MEMORY_PERCENT: &str = "history_memory_percent";
 /// The number of seconds for which old row versions are kept for reads of the past. 0 keeps none.
 pub const HISTORY_RETENTION: &str = "history_retention";
-/// The number of sessions from which the leader of a home is relieved by the other cores.
-pub const HOME_LEADER_SESSIONS: &str = "home_leader_sessions";
 /// The failure domain in which the leaders of a tier's replica sets are gathered, if any.
 pub const LEADER_DOMAIN: &str = "leader_domain";
+/// The percentage of the time that an instance's sessions must spend on the reads of another
+/// replica set before the instance mirrors it.
+pub const MIRROR_LOAD_MIN: &str = "mirror_load_min";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 /// The megabytes per second at which an instance receives a snapshot or sends buckets. 0 is no
@@ -93,6 +94,10 @@ const fn parameter(
 ) -> Parameter {
     Parameter { name, kind, default, description }
 }
+
+/// A parameter of format 4, which a log of that format can set. Nothing reads it.
+pub(crate) static HOME_LEADER_SESSIONS: Parameter =
+    parameter("home_leader_sessions", ValueKind::Number(0, 1_000_000), "8", "");
 
 /// All parameters, sorted by name.
 pub static PARAMETERS: [Parameter; 27] = [
@@ -223,12 +228,6 @@ pub static PARAMETERS: [Parameter; 27] = [
         "Seconds for which old row versions are kept for AS OF SYSTEM TIME; 0 keeps none.",
     ),
     parameter(
-        HOME_LEADER_SESSIONS,
-        ValueKind::Number(0, 1_000_000),
-        "8",
-        "Number of sessions from which the leader of a home leaves further ones to the idle cores of its process.",
-    ),
-    parameter(
         LEADER_DOMAIN,
         ValueKind::DomainLabel,
         "",
@@ -245,6 +244,12 @@ pub static PARAMETERS: [Parameter; 27] = [
         ValueKind::Number(0, 1 << 30),
         "10240",
         "Megabytes of changes, before compression, that a replica set keeps for replication slots before it invalidates the slowest.",
+    ),
+    parameter(
+        MIRROR_LOAD_MIN,
+        ValueKind::Number(0, 1_000_000_000),
+        "25",
+        "Time that the sessions of an idle core spend on reads of a home, in percent of the elapsed time, from which the core mirrors that home; 0 mirrors after any read, even from another process.",
     ),
     parameter(
         READ_ONLY,

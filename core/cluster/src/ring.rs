@@ -928,7 +928,10 @@ impl RingState {
         if key == tiers::REPLICATION_FACTOR {
             return self.set_replication_factor(tier, value).map(done_if);
         }
-        let parameter = parameters::find(key)?;
+        // The replay of an older log must accept and reject the same entries as its release.
+        let retired = &parameters::HOME_LEADER_SESSIONS;
+        let is_retired = key == retired.name && self.format() == FormatVersion(4);
+        let parameter = if is_retired { retired } else { parameters::find(key)? };
         if !tier.is_empty() && !parameter.is_per_tier() {
             let message = format!("parameter \"{key}\" cannot be set for a single tier");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
@@ -939,9 +942,8 @@ impl RingState {
         if [parameters::HISTORY_MEMORY_PERCENT, parameters::HISTORY_RETENTION].contains(&key) {
             self.format().check_feature(crate::history::FORMAT, key)?;
         }
-        // The replay of an older log must reject the entries that its release has rejected.
-        if key == parameters::HOME_LEADER_SESSIONS {
-            self.format().check_feature(FormatVersion(4), key)?;
+        if key == parameters::MIRROR_LOAD_MIN {
+            self.format().check_feature(crate::health::MirrorSummary::FORMAT, key)?;
         }
         if [parameters::BALANCE_LOAD_MIN, parameters::BALANCE_LOAD_PERIOD].contains(&key) {
             self.format().check_feature(BucketMove::FORMAT, "load balancing")?;

@@ -43,6 +43,10 @@ canaries! {
     SkipReadIndex => "linearizability",
     /// A follower serves a read before it has applied the log up to the read index.
     ReadBeforeApplied => "linearizability",
+    /// A mirror serves a read without confirming with the leader that it has every committed entry.
+    ServeStaleMirror => "linearizability",
+    /// The leader adopts a transaction from a mirror without the reads that it has made there.
+    ForgetMirrorReads => "serializability replay",
     /// A transaction commits without validating its read set against later writes.
     CommitUnvalidated => "serializability",
     /// The primary participant reports a transaction as committed when it is only prepared.

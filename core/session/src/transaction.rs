@@ -3,6 +3,7 @@
 
 pub(crate) mod delegation;
 mod guest;
+mod mirror;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -157,6 +158,8 @@ pub struct Transaction {
     /// did so from another replica set.
     pub unlocked_sequences: RefCell<BTreeMap<TableId, basalt_base::CatalogVersion>>,
     pub followers: RefCell<TransactionFollowers>,
+    /// The replica set whose mirror on this instance has all reads so far, which no leader knows.
+    mirror: Cell<Option<GroupId>>,
     /// Whether all writers prepare at the same time, even if the transaction is large. Each must
     /// then finish before the others give it up as in doubt, which also ends a deadlock over its
     /// tables.
@@ -273,6 +276,7 @@ impl Transaction {
             draft: RefCell::default(),
             definitions: RefCell::default(),
             followers: RefCell::default(),
+            mirror: Cell::new(None),
             prepares_concurrently: Cell::new(false),
             has_committed_early: Cell::new(false),
             is_confined: Cell::new(false),
@@ -317,6 +321,8 @@ impl Transaction {
                 .map_or(0, |(last, _)| *last),
             attempt: self.attempt.get(),
             first_answered: match part {
+                // A leader must refuse the transaction until it has adopted its reads.
+                _ if self.mirror.get().is_some() => Some(NO_ATTEMPT),
                 None if self.has_global_snapshot() && snapshot_holder.is_none() => Some(NO_ATTEMPT),
                 _ => part.and_then(|part| part.first_answered),
             },
@@ -586,6 +592,7 @@ impl Transaction {
     /// Returns whether the client may have seen rows. `LOCK TABLE` does not count.
     pub fn has_read(&self) -> bool {
         self.first_read.get().is_some() && !self.participants.borrow().is_empty()
+            || self.mirror.get().is_some()
     }
 
     /// Records that `group` responded to a request that reads nothing, and now has state of the

@@ -55,4 +55,6 @@ pub mod txn;
 pub mod write_buffer;
 pub mod write_orders;
 
-pub use replica::{PreparedOutcome, ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};
+pub use replica::{
+    MirrorLog, PreparedOutcome, ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS,
+};

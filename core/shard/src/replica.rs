@@ -31,6 +31,7 @@ mod feed;
 mod format;
 mod format_history;
 mod history;
+mod mirror;
 mod schema;
 mod shared_entry;
 
@@ -60,6 +61,7 @@ use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseR
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
+pub use mirror::MirrorLog;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
@@ -177,6 +179,12 @@ pub struct ShardReplica {
     /// Whether the rows of the snapshot at `applied` are still being loaded. The store is then
     /// empty, and no entry is applied.
     is_loading: bool,
+    /// Whether this is a mirror of another replica, whose `group` only identifies the replica set.
+    is_mirror: bool,
+    /// The applied entries that the mirrors of this replica have yet to fetch, if it has any.
+    pub mirror_log: Option<MirrorLog>,
+    /// An index up to `applied` after which no applied entry has changed the stored tables.
+    pub schema_changed_at: LogIndex,
     budget: ApplyBudget,
 }
 
@@ -378,6 +386,9 @@ impl ShardReplica {
             index_bytes_max: u64::MAX,
             is_out_of_memory: false,
             is_loading: false,
+            is_mirror: false,
+            mirror_log: None,
+            schema_changed_at: applied,
             budget: ApplyBudget::PER_TURN,
         }
     }
@@ -992,6 +1003,7 @@ impl ShardReplica {
         self.rollback_target = None;
         self.replace_store(Store::with_cold_tables(self.store.work()));
         self.is_loading = true;
+        (self.mirror_log, self.schema_changed_at) = (None, index);
         self.ledger = position.ledger;
         self.clock.observe(position.applied_at.max(position.feed.clock()));
         (self.feed, self.replaced_rows) = (position.feed, ReplacedRowReads::default());

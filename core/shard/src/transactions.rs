@@ -52,6 +52,7 @@ mod follower;
 mod global_writes;
 mod liveness;
 mod locking;
+mod mirror;
 mod missing_writes;
 mod overlay;
 mod past_snapshot;
@@ -99,6 +100,7 @@ pub use errors::{
     no_leader, not_repeatable, read_conflict, row_locked, rows_moved, schema_change_in_doubt,
     transaction_lost, with_conflict_of,
 };
+pub use mirror::{MirrorHold, MirrorReads, MirrorTransaction};
 use missing_writes::MissingWrites;
 pub use spill_state::{SpillLimits, SpillTask};
 

@@ -114,6 +114,10 @@ pub(super) fn review(
         let transaction = routine_context.context.transaction.as_deref().filter(|_| is_eligible);
         score_predictors(state, call, key, arguments, transaction, statements_before);
     }
+    let transaction = routine_context.context.transaction.as_deref();
+    if transaction.is_some_and(|own| own.has_changed_database() || own.has_locked()) {
+        state.query.delegation.record_write(key);
+    }
     if call.context.channels.statement_actions.borrow().count() > 0 {
         state.query.delegation.record_notification(key);
     }
@@ -184,6 +188,7 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
             remote_owner(state, plan, arguments)
         }
         _ if is_local_database(state, call) => None,
+        _ if state.has_mirror_for(call.context) && has_only_read(state, call) => None,
         _ => {
             let predictor = state.query.delegation.predictor(delegation_key(call)?)?;
             predict(state, call, arguments, predictor).filter(|owner| is_remote(state, *owner))
@@ -195,6 +200,12 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
         && call.context.routines.cursors.borrow().rows().next().is_none()
         && block.is_none_or(|block| may_continue_block(state, call, block, destination));
     is_possible.then_some(destination)
+}
+
+/// Returns whether no execution of `call` at its session has written or locked rows.
+fn has_only_read(state: &State, call: &Call<'_>) -> bool {
+    call.prepared.access.relations.writes.is_empty()
+        && delegation_key(call).is_some_and(|key| !state.query.delegation.has_written(key))
 }
 
 /// Returns the owner of the row that a procedure's route names, or `None` if this instance leads
@@ -315,7 +326,13 @@ pub(super) async fn execute(
                     None => attempt_with_commit(remote, &attempts, arguments, rows).await,
                 };
                 match attempt.inspect_err(|_| effects.roll_back_failed(context))? {
-                    Ok(output) => return Ok(Some(output)),
+                    Ok(output) => {
+                        let state = &mut *instance.borrow_mut();
+                        let is_read = has_only_read(state, call);
+                        state.record_remote_load(context.database, is_read, attempts.now);
+                        context.reads.ticket.set(None);
+                        return Ok(Some(output));
+                    }
                     Err(miss) => {
                         effects.restore_session(context);
                         Outcome::of(group, miss)

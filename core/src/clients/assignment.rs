@@ -1,27 +1,18 @@
 //! The choice of the instance that serves a client of a process's shared port.
 //!
-//! A statement costs least on the leader of its rows, so the sessions of a home go there. But
-//! sockets and the protocol are about half of a short statement's cost. Once the leader has enough
-//! sessions, further ones therefore go to the cores that have no home of their own, and forward
-//! their statements. Dragonfly and Valkey divide the work of their threads in a similar way.
+//! A statement costs least on the leader of its rows, so the first session of a home goes there.
+//! Further ones are shared evenly with the cores that have no home of their own. These take over
+//! the sockets and the protocol, and once they have a [mirror](crate::follower::mirror), the reads.
 
 use basalt_base::{DatabaseId, InstanceId};
-use basalt_cluster::parameters::HOME_LEADER_SESSIONS;
 use basalt_pgwire::Startup;
 use basalt_runtime::PeerAddr;
-use basalt_types::schema::Deferral;
 
 use crate::replicas::Replicas;
 use crate::state::State;
 
 /// The startup parameters by which a shard-aware driver is recognized.
 const EXACT_INSTANCE_SETTINGS: [&str; 2] = ["pico_query_metadata", "routing_notices"];
-
-/// The relative CPU time of a short statement on a leader that has its session.
-const LOCAL_COST: usize = 10;
-/// That of the same statement if it is forwarded, on the session's instance and on the leader.
-const SENDER_COST: usize = 14;
-const LEADER_COST: usize = 5;
 
 /// The clients of the instances of one process.
 #[derive(Clone, Debug, Default)]
@@ -68,18 +59,17 @@ impl State {
         let Some(leader) = leader else {
             return candidates[clients.assigned % candidates.len()].address.cloned();
         };
-        let is_full = leader.sessions as u64 >= ring.config_number(HOME_LEADER_SESSIONS);
-        if !is_full || startup.is_replication || !gains_by_forwarding(&self.replicas, database) {
+        if startup.is_replication {
             return leader.address.cloned();
         }
         let homes = self.replicas.ring.as_ref()?.homes().keys();
         let busy: Vec<InstanceId> = homes
             .filter_map(|home| self.replicas.leader_of(self.replicas.home_owner(*home)?))
-            .chain([leader.id])
             .collect();
-        let idle: Vec<Candidate<'_>> =
-            candidates.into_iter().filter(|candidate| !busy.contains(&candidate.id)).collect();
-        choose(leader, &idle).address.cloned()
+        let idle = candidates.into_iter().filter(|candidate| !busy.contains(&candidate.id));
+        // Of equally busy instances, the first is chosen.
+        let least = [leader].into_iter().chain(idle).min_by_key(|candidate| candidate.sessions);
+        least?.address.cloned()
     }
 }
 
@@ -100,26 +90,4 @@ fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> 
         None => None,
     });
     replicas.leader_of(owner?)
-}
-
-/// Returns whether `database` has tables, and none of them has a deferrable trigger. Those fire at
-/// the session, so each of their statements would be forwarded, and cost the leader more than the
-/// session does.
-fn gains_by_forwarding(replicas: &Replicas, database: DatabaseId) -> bool {
-    replicas.ring.as_ref().is_some_and(|ring| {
-        let mut tables = ring.state.catalog.databases.objects(database).tables.stored().peekable();
-        tables.peek().is_some()
-            && tables.flat_map(|table| table.constraints.triggers.iter()).all(|trigger| {
-                trigger.constraint.is_none_or(|deferral| deferral == Deferral::NotDeferrable)
-            })
-    })
-}
-
-/// Returns the one of `leader` and the `idle` instances that leaves the busiest core with the least
-/// work, if all sessions are equally active.
-fn choose<'a>(leader: Candidate<'a>, idle: &[Candidate<'a>]) -> Candidate<'a> {
-    let forwarding: usize = idle.iter().map(|candidate| candidate.sessions).sum();
-    let on_leader = (leader.sessions + 1) * LOCAL_COST + forwarding * LEADER_COST;
-    let least = idle.iter().copied().min_by_key(|candidate| candidate.sessions);
-    least.filter(|least| (least.sessions + 1) * SENDER_COST <= on_leader).unwrap_or(leader)
 }

@@ -23,6 +23,7 @@ use crate::advisory::service;
 use crate::backup_service::delegation;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
+use crate::follower::mirror::source;
 use crate::membership::resignation;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::monitor::signals;
@@ -96,6 +97,9 @@ pub async fn dispatch(
         }
         RequestKind::Follower { group, request } => {
             boxed(|| follower::handle_request(instance, group, *request, interrupt)).await
+        }
+        RequestKind::Mirror { group, mirror, request } => {
+            boxed(|| source::handle_request(instance, group, mirror, &request)).await
         }
         RequestKind::WaitRingApplied { index } => {
             boxed(|| wait_ring_applied(instance, index)).await
@@ -247,14 +251,17 @@ pub async fn dispatch(
     }
 }
 
-/// Executes a lookup or a step of a commit as [`dispatch`] does, without a task. Returns `None` for
-/// any other request, if it would have to wait for anything but the log, or if it would be refused
-/// before it reaches its handler.
+/// Executes a lookup, a step of a commit or a request of a mirror as [`dispatch`] does, without a
+/// task. Returns `None` for any other request, if it would have to wait for anything but the log,
+/// or if it would be refused before it reaches its handler.
 fn try_dispatch(state: &mut State, kind: &RequestKind) -> Option<HeldResponse> {
     let (write_id, kind) = match kind {
         RequestKind::Write { id, request, .. } => (Some(*id), &**request),
         kind => (None, kind),
     };
+    if let RequestKind::Mirror { group, mirror, request } = kind {
+        return source::try_handle_request(state, *group, *mirror, request).map(HeldResponse::from);
+    }
     let (RequestKind::Shard { group, .. } | RequestKind::Commit { group, .. }) = *kind else {
         return None;
     };

@@ -322,6 +322,7 @@ impl<'a> Batch<'a> {
         if state.serves_group(group) {
             record_local_statement(&mut state.env, call);
         } else {
+            state.record_forwarded(call, state.env.now.mono);
             record_remote_statement(
                 &mut state.env,
                 &state.replicas,

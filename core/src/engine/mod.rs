@@ -7,7 +7,8 @@
 //!
 //! [`dispatch`] selects one of the [paths](crate::query) of a statement, and [`steps`] takes it. If
 //! the session's `read_preference` allows it, a query is first offered to
-//! [followers](crate::follower). Pipelined statements are forwarded as a [`batch`]. A statement
+//! [followers](crate::follower), and otherwise to the instance's [`mirror`].
+//! Pipelined statements are forwarded as a [`batch`]. A statement
 //! whose writes do not fit in memory runs as an [`oversized`] one. A read by key on another
 //! instance makes its first attempt in `remote_row`.
 //!
@@ -65,6 +66,7 @@ use crate::advisory::service;
 use crate::ddl;
 use crate::env::Env;
 use crate::errors::failed;
+use crate::follower::mirror;
 use crate::monitor::signals;
 use crate::notify;
 use crate::publisher::session_slots::check_replication_role;
@@ -305,6 +307,7 @@ impl StatementEngine for InstanceEngine {
             }
         }
         if definitions::may_postdate_snapshot(call.prepared, call.context)
+            || mirror::reads::leaving(call).is_some()
             || must_wait_for_catalog(&state.replicas, call.prepared)
         {
             return FastPathResult::MustWait;
@@ -316,7 +319,8 @@ impl StatementEngine for InstanceEngine {
         };
         let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
         let effects = SideEffects::default();
-        match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
+        let statement = statement_of(call, &effects);
+        match try_read_elsewhere(&self.instance, state, call, statement, rows) {
             Some(Poll::Ready(result)) => {
                 let began = state.env.now.mono;
                 let mut outcome = outcome(&mut state.env, (result, None), None, call, began);
@@ -338,6 +342,12 @@ impl StatementEngine for InstanceEngine {
         boxed(move || async move {
             choose_snapshot(call.context, call.prepared);
             let Call { context, prepared, params, interrupt } = *call;
+            if let Some(transaction) = mirror::reads::leaving(call)
+                && let Err(error) =
+                    boxed(|| mirror::reads::hand_over(&self.instance, transaction, interrupt)).await
+            {
+                return failed(error);
+            }
             let better = specialize(&self.instance, context, prepared, params, interrupt).await;
             let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
             let reads = &call.context.reads;
@@ -438,6 +448,7 @@ impl StatementEngine for InstanceEngine {
             let instance = &self.instance;
             context.reads.ticket.set(None);
             let Some(transaction) = &context.transaction else { return Ok(true) };
+            mirror::reads::hand_over(instance, transaction, interrupt).await?;
             self.wait_for_rollback(transaction).await;
             if instance.borrow().has_unsent_releases() {
                 next_turn(instance).await;
@@ -672,6 +683,36 @@ fn outcome(
     }
 }
 
+/// Tries to run `statement`, which `call` has requested, on a follower or on the mirror within the
+/// current turn. Returns `None` if the fast path for leaders comes next. `state` is that of
+/// `instance`.
+#[inline(always)]
+fn try_read_elsewhere(
+    instance: &InstanceHandle,
+    state: &mut State,
+    call: &Call<'_>,
+    statement: Statement<'_>,
+    rows: &mut dyn RowSink,
+) -> Option<Poll<SqlResult<basalt_exec::CommandTag>>> {
+    if state.is_for_mirror(statement) {
+        let arrival = state.arrive_at_mirror(call.context);
+        return match state.try_mirror_read(statement, arrival, rows) {
+            Some(result) => Some(Poll::Ready(result)),
+            // A read by key waits for the mirror in `remote_row`, which costs less.
+            None if call.context.transaction.is_none()
+                && matches!(call.prepared.plan, Plan::Point(_)) =>
+            {
+                None
+            }
+            None => Some(Poll::Pending),
+        };
+    }
+    if mirror::reads::unadopted(call.context).is_some() {
+        return (!reads_ring_only(call.prepared)).then_some(Poll::Pending);
+    }
+    state.try_follower_read(instance, statement, rows)
+}
+
 /// Returns whether `statement`, which `call` has requested, is [ready](Placement::Ready): it is
 /// routed to this instance, and neither [`run_and_finish`] nor [`local::run`] has a reason to wait.
 /// `route` is its route, if that has been determined.
@@ -858,6 +899,9 @@ async fn execute(
         state.lose_notifications();
     }
     if let Some(route) = remote_route.get() {
+        if route != Route::Several {
+            state.record_forwarded(call, began);
+        }
         record_remote_statement(&mut state.env, &state.replicas, call, route, &mut outcome);
     }
     outcome

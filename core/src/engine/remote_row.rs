@@ -2,16 +2,18 @@
 //!
 //! Such a read has no effects, and the attempt to execute it locally has already prepared and
 //! routed it. Its first remote attempt is therefore only a request and a response. If that does not
-//! end the statement, the general path continues as if it had made the attempt.
+//! end the statement, the general path continues as if it had made the attempt. An instance with a
+//! [`mirror`] of the row tries that first.
 
 use basalt_base::{GroupId, SqlResult};
-use basalt_exec::RowSink;
+use basalt_exec::{CommandTag, RowSink};
 use basalt_runtime::Mono;
 use basalt_session::{Call, CommandCompletion, Outcome};
 
 use super::dispatch;
-use super::route_feedback::{check_forwarding, record_remote_statement};
-use super::steps::{FirstAttempt, complete};
+use super::route_feedback::{check_forwarding, record_local_statement, record_remote_statement};
+use super::steps::{FirstAttempt, complete, statement_of};
+use crate::follower::mirror;
 use crate::follower::routing::follower_policy;
 use crate::message::{RequestKind, StatementOutput};
 use crate::query::route::Route;
@@ -46,11 +48,27 @@ pub(super) async fn read(
     rows: &mut dyn RowSink,
     resume: impl AsyncFnOnce(FirstAttempt, &mut dyn RowSink) -> Outcome,
 ) -> Outcome {
+    let effects = &SideEffects::default();
+    let statement = statement_of(call, effects);
+    if instance.borrow().is_for_mirror(statement) {
+        let arrival = instance.borrow().arrive_at_mirror(call.context);
+        mirror::reads::confirm(instance, arrival, call.interrupt).await;
+        let state = &mut *instance.borrow_mut();
+        if let Some(result) = state.try_mirror_read(statement, arrival, rows) {
+            state.env.collector.record_statement(state.env.now.mono, arrival.time, None, false);
+            record_local_statement(&mut state.env, call);
+            let complete =
+                |tag: CommandTag| CommandCompletion { tag: tag.into(), notices: Vec::new() };
+            return Outcome { result: result.map(complete), barrier: None };
+        }
+        // The session's next read must not see an older state than the leader shows this one.
+        call.context.reads.ticket.set(None);
+    }
     let (began, silent_until) = {
         let env = &instance.borrow().env;
         (env.now.mono, env.now.mono + env.config.times.leader_wait_timeout.min(KEEPALIVE_TIMEOUT))
     };
-    let remote = RemoteCall { instance, call, effects: &SideEffects::default(), group };
+    let remote = RemoteCall { instance, call, effects, group };
     let result = match attempt(remote, silent_until, rows).await {
         Ok(Ok(output)) => Ok(complete(call, group, output)),
         Ok(Err(miss)) => {
@@ -88,7 +106,9 @@ fn conclude(
     began: Mono,
     result: SqlResult<CommandCompletion>,
 ) -> Outcome {
-    let State { env, replicas, .. } = &mut *instance.borrow_mut();
+    let state = &mut *instance.borrow_mut();
+    state.record_forwarded(call, began);
+    let State { env, replicas, .. } = state;
     let mut outcome = Outcome { result, barrier: None };
     env.collector.record_statement(env.now.mono, began, None, false);
     record_remote_statement(env, replicas, call, Route::One(group), &mut outcome);

@@ -6,6 +6,9 @@ use basalt_session::{BatchResult, BoundStatement, Interrupt, SessionContext};
 
 use super::batch::Batch;
 use super::batch_commit;
+use crate::follower::mirror;
+use crate::query::statement::Statement;
+use crate::query::statement::side_effects::SideEffects;
 use crate::state::InstanceHandle;
 use crate::wait;
 
@@ -18,10 +21,23 @@ pub async fn execute(
     interrupt: &Interrupt,
 ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
     let Some(transaction) = context.transaction.as_deref() else { return Ok(Some(Vec::new())) };
+    let is_for_mirror = |BoundStatement { prepared, params }: &BoundStatement| {
+        let side_effects = &SideEffects::default();
+        let statement = Statement { prepared, params, context, side_effects, receipt: None };
+        instance.borrow().is_for_mirror(statement)
+    };
+    // The statements that run one by one on the mirror share a request to the leader as well.
+    if instance.borrow().has_mirror_for(context) && statements.iter().all(is_for_mirror) {
+        return Ok(Some(Vec::new()));
+    }
     let mut batch = Batch::new(instance, context, transaction, interrupt);
     let shares = batch.divide(statements).await;
     if batch.calls.len() < 2 || shares.keys().all(|group| instance.borrow().serves_group(*group)) {
         return Ok(Some(Vec::new()));
+    }
+    context.reads.ticket.set(None);
+    if transaction.mirror().is_some() {
+        wait::boxed(|| mirror::reads::hand_over(instance, transaction, interrupt)).await?;
     }
     if is_last
         && batch.calls.len() == statements.len()

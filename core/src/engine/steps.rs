@@ -18,6 +18,7 @@ use super::dispatch::{self, Attempts, Delay, Placement, Step, next_step};
 use super::route_feedback::check_forwarding;
 use crate::ddl;
 use crate::deadline::LeaderDeadline;
+use crate::follower::mirror;
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::message::Reason::NeedsCoordinator;
 use crate::message::StatementOutput;
@@ -113,6 +114,12 @@ pub(super) async fn run(
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecutionResult> {
     let (statement, access) = (statement_of(call, effects), &call.prepared.access);
+    if first.is_none()
+        && let Some(result) =
+            mirror::reads::execute(instance, statement, call.interrupt, rows).await?
+    {
+        return Ok(ExecutionResult::Local((result, None), None));
+    }
     if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {
         let owners = Owners { instance, transaction, interrupt: call.interrupt };
         boxed(|| ddl::statement::prepare_for(owners, call.prepared)).await?;

@@ -2,8 +2,12 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, LogIndex, Term, Timestamp, TransactionId, TransactionProgress, Wire, wire_enum,
+    CatalogVersion, InstanceId, LogIndex, Term, Timestamp, TransactionId, TransactionProgress,
+    Wire, wire_enum, wire_struct,
 };
+use basalt_shard::ShardSnapshotState;
+use basalt_types::schema::TableRef;
+use bytes::Bytes;
 
 use crate::txn::message::ShardRequest;
 
@@ -85,3 +89,79 @@ wire_enum!(FollowerRequest {
     3 = FinishCopy { transaction },
     4 = Close { transaction },
 });
+
+/// The identity of one mirror: its instance, and a random number that no other mirror there has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MirrorId {
+    pub instance: InstanceId,
+    pub number: u64,
+}
+
+wire_struct!(MirrorId { instance, number });
+
+/// A request of a [mirror](crate::follower::mirror) to its source or to the leader. Each result is
+/// encoded as a payload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MirrorRequest {
+    /// Starts a snapshot of the source, unless its rows take more than `bytes_max`. The result is
+    /// a [`MirrorSnapshot`].
+    Open { bytes_max: u64 },
+    /// Returns the snapshot's next chunk, which may be empty, or `None` after the last.
+    Chunk,
+    /// Asks the leader for a [`MirrorIndex`], with the entries that follow `after` if that is set.
+    Index { after: Option<LogIndex>, holds: Option<HoldRenewal> },
+    /// Returns the source's entries that follow `after`, once it has applied `wanted` or has waited
+    /// briefly for that.
+    Entries { after: LogIndex, wanted: ReadIndex },
+    /// Has the leader continue a transaction that has made the encoded `reads` on the mirror.
+    Adopt { transaction: TransactionProgress, reads: Bytes },
+    /// Tells the source that the mirror needs no further rows or entries.
+    Close,
+}
+
+wire_enum!(MirrorRequest {
+    1 = Open { bytes_max },
+    2 = Chunk,
+    3 = Index { after, holds },
+    4 = Entries { after, wanted },
+    5 = Adopt { transaction, reads },
+    6 = Close,
+});
+
+/// The [holds](basalt_shard::transactions::MirrorHold) that a mirror needs from now on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HoldRenewal {
+    /// The indexes of the holds to keep. The leader releases the others.
+    pub kept: Vec<LogIndex>,
+    pub wants_new: bool,
+}
+
+wire_struct!(HoldRenewal { kept, wants_new });
+
+/// The start of a mirror: everything of its source's snapshot but the rows.
+#[derive(Debug)]
+pub struct MirrorSnapshot {
+    /// The snapshot's first chunk, which has its position in the log.
+    pub first_chunk: Bytes,
+    pub state: ShardSnapshotState,
+    pub tables: Vec<TableRef>,
+}
+
+wire_struct!(MirrorSnapshot { first_chunk, state, tables });
+
+/// Consecutive committed entries, each as its term and its data.
+pub type MirrorEntries = Vec<(u64, Bytes)>;
+
+/// The leader's response to [`MirrorRequest::Index`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorIndex {
+    pub read_index: ReadIndex,
+    /// Whether reads must go to the leader, because they may have to wait there for a table lock,
+    /// a prepared transaction or a bucket migration.
+    pub is_blocked: bool,
+    /// The indexes of the mirror's holds in ascending order, if the request has renewed them.
+    pub holds: Option<Vec<LogIndex>>,
+    pub entries: MirrorEntries,
+}
+
+wire_struct!(MirrorIndex { read_index, is_blocked, holds, entries });

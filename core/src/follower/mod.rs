@@ -19,10 +19,13 @@
 //! | the session's instance | [`routing`], [`first_snapshot`], [`explain`], [`selection`](self::state::selection), [`follower_client`](crate::txn::reads::follower_client) |
 //! | the follower | [`follower_read_index`](crate::txn::reads::follower_read_index), [`on_follower`](crate::query::local::on_follower), `dispatch::follower` |
 //!
+//! A [`mirror`] is a follower without a log or a vote, which sessions read by default.
+//!
 //! `docs/cluster/follower-reads.md` describes the guarantees.
 
 pub mod explain;
 pub mod first_snapshot;
 pub(crate) mod message;
+pub mod mirror;
 pub mod routing;
 pub mod state;

@@ -23,6 +23,8 @@
 //! gets them later from the leader's WAL. [`memory_limits`](crate::replication::memory_limits)
 //! stops a replica whose limit is too low for the rows in its log.
 //!
+//! A [mirror](crate::follower::mirror) is counted, but is dropped as soon as memory is short.
+//!
 //! The block cache of cold tables and the old row versions for reads of the past count as free
 //! memory, because they shrink when other uses grow.
 
@@ -152,7 +154,7 @@ impl MemoryState {
     pub fn counted_bytes(&self, replicas: &Replicas) -> u64 {
         let logs = replicas.groups().map(|group| group.node().log_bytes() as u64);
         let rows = replicas.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
-        logs.sum::<u64>() + rows + self.budgets.instance.used() as u64
+        logs.sum::<u64>() + rows + replicas.mirror_bytes() + self.budgets.instance.used() as u64
     }
 
     /// Returns the current memory use and the limit.
@@ -471,7 +473,9 @@ impl State {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
                 || shard.store.has_unapplied_writes()
         };
-        self.replication.snapshots.in_progress() > 0
+        // A refused allocation evicts the mirror, and discards the entries kept for others.
+        self.replicas.mirror_bytes() > 0
+            || self.replication.snapshots.in_progress() > 0
             || self.memory.budgets.instance.has_revoked_sessions()
             || self
                 .replicas

@@ -30,7 +30,10 @@ pub use self::executed::{BlockProgress, End, Executed, Reason, StatementOutput, 
 pub use self::request::{BootId, DescribeFormat, Request, RequestKind, Response, ResponseKind};
 pub use crate::catalog_lease::message::{FenceRequest, LeaseMessage, LeaseRequest};
 pub use crate::cold::message::ColdRequest;
-pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
+pub use crate::follower::message::{
+    FollowerRequest, HoldRenewal, MirrorId, MirrorIndex, MirrorRequest, QuerySnapshot, ReadIndex,
+    SnapshotPosition,
+};
 pub use crate::membership::message::{
     Envelope, GroupReport, Hello, HistoryMark, HistoryProbe, Join, JoinReply, ReplicaMemory, Report,
 };
@@ -286,6 +289,9 @@ fn estimated_request_bytes(kind: &RequestKind) -> Option<usize> {
         }
         RequestKind::Write { request, .. } => {
             Some(WRITE_ID_BYTES + estimated_request_bytes(request)?)
+        }
+        RequestKind::Mirror { request, .. } => {
+            matches!(**request, MirrorRequest::Index { holds: None, .. }).then_some(REQUEST_BYTES)
         }
         RequestKind::Commit { .. }
         | RequestKind::Shard {

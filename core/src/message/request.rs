@@ -11,6 +11,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
+use basalt_cluster::health::MirrorSummary;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_session::Notification;
@@ -28,7 +29,9 @@ use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::catalog_lease::message::{FenceRequest, SINCE as LEASES_SINCE};
 use crate::cold::message::ColdRequest;
 use crate::feed::message::{CopiedRows, FeedPage};
-use crate::follower::message::{FollowerRequest, ReadIndex, SnapshotPosition};
+use crate::follower::message::{
+    FollowerRequest, MirrorId, MirrorRequest, ReadIndex, SnapshotPosition,
+};
 use crate::query::message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
 use crate::verify::message::{VerifyRequest, VerifyResponse};
@@ -89,6 +92,12 @@ pub enum RequestKind {
     Follower {
         group: GroupId,
         request: Box<FollowerRequest>,
+    },
+    /// A request of a mirror of `group`, to its source or to the leader.
+    Mirror {
+        group: GroupId,
+        mirror: MirrorId,
+        request: Box<MirrorRequest>,
     },
     /// Responds once the recipient, which need not be the leader, has applied the ring log up to
     /// `index`.
@@ -401,6 +410,12 @@ impl RequestKind {
                 group.write(w);
                 request.write(w);
             }
+            RequestKind::Mirror { group, mirror, request } => {
+                w.require(MirrorSummary::FORMAT);
+                w.u8(63);
+                (*group, *mirror).write(w);
+                request.write(w);
+            }
             RequestKind::Statistics { statements } => {
                 w.u8(150);
                 statements.write(w);
@@ -508,6 +523,10 @@ impl RequestKind {
                 RequestKind::SnapshotPosition { group: Wire::read(r)?, transaction: Wire::read(r)? }
             }
             61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
+            63 if r.format() >= MirrorSummary::FORMAT => {
+                let (group, mirror) = Wire::read(r)?;
+                RequestKind::Mirror { group, mirror, request: Wire::read(r)? }
+            }
             62 => RequestKind::Stream(Wire::read(r)?),
             153 => RequestKind::Verify(Wire::read(r)?),
             139 => RequestKind::Cold(Wire::read(r)?),

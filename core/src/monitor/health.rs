@@ -31,6 +31,7 @@ pub fn measure(state: &State) -> InstanceHealth {
             .and_then(|outbound| outbound.blocked_since)
             .map_or(0, |since| state.env.now.mono.since(since).as_secs()),
         is_draining: state.clients.is_draining(),
+        mirror: state.replicas.mirror_summary(),
     }
 }
 

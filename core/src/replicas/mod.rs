@@ -10,6 +10,7 @@ pub mod catalog_clock;
 pub mod definition_stamps;
 pub mod handovers;
 pub mod leader;
+pub mod mirror;
 pub mod ring;
 pub mod ring_replica;
 pub mod ring_view;
@@ -24,6 +25,7 @@ use basalt_shard::ShardReplica;
 use self::bucket_map::BucketMap;
 use self::catalog_clock::CatalogClock;
 use self::leader::LeaderState;
+use self::mirror::Mirror;
 use self::ring_replica::RingReplica;
 use crate::env::Env;
 use crate::term_scoped::TermScoped;
@@ -35,6 +37,8 @@ pub struct Replicas {
     pub ring: Option<RingReplica>,
     /// The replica of the instance's replica set, or `None` until it has recovered or joined.
     pub shard: Option<ShardReplica>,
+    /// The copy of another replica set from which this instance serves its own sessions, if any.
+    pub mirror: Option<Box<Mirror>>,
     /// The bucket-to-replica-set map, as of the end of the last turn.
     pub bucket_map: Rc<BucketMap>,
     /// The state of the term in which this instance leads its replica set.

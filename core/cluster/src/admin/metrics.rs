@@ -58,6 +58,13 @@ pub struct Metrics {
     /// The number of times that a follower could not serve a read of this instance's sessions.
     pub follower_read_fallbacks: u64,
     pub read_index_requests: u64,
+    /// The number of queries that this instance has served from its mirror.
+    pub mirror_reads: u64,
+    /// The number of transactions that have read the mirror, and then continued on the leader.
+    pub mirror_handovers: u64,
+    pub mirrors_built: u64,
+    /// The memory of the mirror's rows and indexes, in bytes. This is a gauge.
+    pub mirror_bytes: u64,
 
     /// Commit latency, from the arrival of a writing statement until it commits.
     pub commit_time: Histogram,
@@ -189,7 +196,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 43] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 47] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge(
@@ -232,6 +239,12 @@ static UNLABELED_METRICS: [UnlabeledMetric; 43] = [
     counter("read_index_requests_total", "Read indexes requested from the leader.", |m| {
         m.read_index_requests
     }),
+    counter("mirror_reads_total", "Queries served from a mirror.", |m| m.mirror_reads),
+    counter("mirror_handovers_total", "Transactions passed from a mirror to the leader.", |m| {
+        m.mirror_handovers
+    }),
+    counter("mirrors_built_total", "Mirrors built.", |m| m.mirrors_built),
+    gauge("mirror_bytes", "Memory of the rows and indexes of the mirror.", |m| m.mirror_bytes),
     gauge("transactions", "Open transactions held by this instance's replica.", |m| m.transactions),
     gauge("locked_rows", "Rows locked by open transactions.", |m| m.locked_rows),
     gauge("lock_waiters", "Statements that are waiting for a lock.", |m| m.lock_waiters),

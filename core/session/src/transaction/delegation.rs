@@ -54,6 +54,7 @@ impl Transaction {
         let reads_newest_rows = self.snapshot.get() == SnapshotRef::NEWEST
             && !self.keeps_snapshot.get()
             && !self.has_global_snapshot()
+            && self.mirror().is_none()
             && !followers.has_read
             && followers.contacted.is_empty();
         let has_deferred_work = self.has_deferred_checks()

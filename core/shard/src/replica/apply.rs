@@ -179,7 +179,7 @@ impl ShardReplica {
             basalt_runtime::sometimes!("shard: a schema entry waits for an index build");
             return false;
         }
-        if !self.record_next_entry() {
+        if !self.is_mirror && !self.record_next_entry() {
             return false;
         }
         let Some(entry) = self.backlog.pop_front() else { return false };
@@ -195,7 +195,8 @@ impl ShardReplica {
 
     fn apply(&mut self, entry: &Entry) {
         assert_eq!(entry.index.0, self.applied.0 + 1, "entries must be applied in log order");
-        assert!(entry.index <= self.group.committed(), "entry {} is not committed", entry.index);
+        let is_committed = self.is_mirror || entry.index <= self.group.committed();
+        assert!(is_committed, "entry {} is not committed", entry.index);
         assert!(
             entry.term >= self.applied_term,
             "entry {} of term {} is applied after term {}",
@@ -230,9 +231,16 @@ impl ShardReplica {
             self.store.store_deferred_writes(entry.index, entry.data.clone());
             self.budget.spend(1, entry.data.len());
         }
-        self.receipts.record(entry.index, ShardEntry::receipt(&entry.data).filter(|_| is_normal));
+        if !self.is_mirror {
+            let receipt = ShardEntry::receipt(&entry.data).filter(|_| is_normal);
+            self.receipts.record(entry.index, receipt);
+        }
+        if let Some(log) = &mut self.mirror_log {
+            log.push(entry);
+        }
         if entry.kind == EntryKind::Normal && ShardEntry::is_schema(&entry.data) {
             self.apply_schema(&entry.data);
+            self.schema_changed_at = entry.index;
         }
         self.ledger.committed(entry.index);
         self.log_late_commits(entry.index);

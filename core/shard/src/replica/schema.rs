@@ -356,6 +356,9 @@ impl ShardReplica {
             self.store.abandon_index(build.table.id);
         }
         for op in ops {
+            if self.omits_cold_table(&op) {
+                continue;
+            }
             match op {
                 StorageOp::PutTable(table) => self.store.create_table(table),
                 StorageOp::DropTable(id) => self.store.drop_table(id),

@@ -16,7 +16,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp};
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp, Wire, wire_struct};
 use basalt_exec::constraints::constraint_locks;
 use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
@@ -603,6 +604,69 @@ pub(super) fn newest_change_of_row(
         (None, _) => changes.delete,
         (Some(version), Revealed::Values) => version.ts,
         (Some(version), Revealed::Existence | Revealed::Nothing) => version.ts.min(changes.insert),
+    }
+}
+
+wire_struct!(ReadSource { table, index, columns });
+
+impl Wire for RangeSet {
+    fn write(&self, w: &mut Writer) {
+        w.list(&Vec::from_iter(&self.ends), |w, (start, end)| {
+            w.bytes(start.as_slice());
+            match end {
+                RangeEnd::AtStart => w.u8(1),
+                RangeEnd::Before(key) => {
+                    w.u8(2);
+                    w.bytes(key.as_slice());
+                }
+                RangeEnd::Unbounded => w.u8(3),
+            }
+        });
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<RangeSet> {
+        let ranges = r.list(|r| {
+            let start = Key::new(&r.bytes()?);
+            match r.u8()? {
+                1 => Ok((start, RangeEnd::AtStart)),
+                2 => Ok((start, RangeEnd::Before(Key::new(&r.bytes()?)))),
+                3 => Ok((start, RangeEnd::Unbounded)),
+                tag => r.unknown_tag(tag),
+            }
+        })?;
+        let mut set = RangeSet::default();
+        for (start, end) in ranges {
+            set.add(start, end);
+        }
+        Ok(set)
+    }
+}
+
+impl Wire for ReadIndex {
+    fn write(&self, w: &mut Writer) {
+        self.ranges.write(w);
+        self.searches.write(w);
+        self.buckets.write(w);
+        self.scanned_buckets.write(w);
+        w.list(&Vec::from_iter(&self.presences), |w, (table, bucket, key)| {
+            (*table, *bucket).write(w);
+            w.bytes(key.as_slice());
+        });
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<ReadIndex> {
+        let mut index = ReadIndex {
+            ranges: Wire::read(r)?,
+            searches: Wire::read(r)?,
+            buckets: Wire::read(r)?,
+            scanned_buckets: Wire::read(r)?,
+            ..ReadIndex::default()
+        };
+        let presence = |r: &mut Reader| Ok((<(TableId, BucketId)>::read(r)?, r.bytes()?));
+        for ((table, bucket), key) in r.list(presence)? {
+            index.add_presence(table, bucket, &key);
+        }
+        Ok(index)
     }
 }
 

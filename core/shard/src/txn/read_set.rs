@@ -22,7 +22,8 @@
 //!
 //! The buckets that were read are also recorded, because migrating a bucket invalidates its reads.
 
-use basalt_base::{BucketId, TableId, TierBuckets, Timestamp};
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{BucketId, TableId, TierBuckets, Timestamp, Wire};
 use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
@@ -314,6 +315,26 @@ impl ReadSet {
     }
 }
 
+impl Wire for ReadSet {
+    fn write(&self, w: &mut Writer) {
+        w.list(&self.points, |w, read| {
+            (read.table, read.bucket).write(w);
+            w.bytes(read.key.as_slice());
+            read.columns.write(w);
+        });
+        self.index.write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<ReadSet> {
+        let points = r.list(|r| {
+            let (table, bucket) = Wire::read(r)?;
+            Ok(PointRead { table, bucket, key: Key::new(&r.bytes()?), columns: Wire::read(r)? })
+        })?;
+        let key_bytes = points.iter().map(|read| read.key.heap_bytes() as usize).sum();
+        Ok(ReadSet { points, key_bytes, index: Wire::read(r)? })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use basalt_base::LogIndex;
@@ -427,6 +448,9 @@ mod tests {
             }
             let [mut reads, other] = parts;
             reads.absorb(other);
+            // The leader gets the read set of a transaction on a mirror in its encoded form.
+            let encoded = basalt_base::format::encode(&reads);
+            let reads: ReadSet = basalt_base::format::decode(encoded, "read set").unwrap();
             let prepared = write(prepared);
             prop_assert_eq!(
                 reads.conflicts_with(&store, &prepared, at),

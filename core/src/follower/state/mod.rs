@@ -1,5 +1,7 @@
-//! The state of follower reads: this replica's read indexes, and the followers that have failed.
+//! The state of follower reads: this replica's read indexes, the followers that have failed, and
+//! mirrors.
 
+pub mod mirror;
 pub mod selection;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -7,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use basalt_base::InstanceId;
 use basalt_runtime::{Mono, Resolver};
 
+use self::mirror::{MirrorDemand, MirrorReaders, ServedMirror};
 use super::message::ReadIndex;
 
 /// The maximum number of read indexes that wait to be reached. A further one replaces the newest,
@@ -20,6 +23,11 @@ pub struct FollowerState {
     /// The followers that have failed to serve a read, each with the time until which it is
     /// avoided.
     suspects: BTreeMap<InstanceId, Mono>,
+    /// The users of this instance's mirror.
+    pub mirror: MirrorReaders,
+    pub(super) demand: MirrorDemand,
+    /// The mirrors on other instances for which this one is the source or the leader.
+    pub(super) served: BTreeMap<InstanceId, ServedMirror>,
 }
 
 /// A request for a read index.
@@ -67,6 +75,13 @@ impl ReadIndexes {
     /// Returns the number of the first request that will be sent after this call.
     pub fn next_ticket(&self) -> u64 {
         self.sent + 1
+    }
+
+    /// Returns the number for a request that the mirror is about to send. A session has one ticket
+    /// for both kinds of requests, so they share the numbers.
+    pub fn take_number(&mut self) -> u64 {
+        self.sent += 1;
+        self.sent
     }
 
     /// Returns whether the local state has reached a read index that `freshness` accepts.

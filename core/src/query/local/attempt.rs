@@ -12,6 +12,7 @@ use basalt_cluster::activity;
 use basalt_exec::{CommandTag, ExecOutcome, Execution, Memory, PointStatement, RowSink, Slice};
 use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
+use basalt_shard::ShardReplica;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::{BucketHold, Transactions};
@@ -23,6 +24,7 @@ use crate::errors::starting;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::replicas::Replicas;
+use crate::replicas::mirror::MirrorPhase;
 use crate::state::State;
 use crate::txn::locks::write_admission::WriteAdmission;
 use crate::txn::reads::ring_reads;
@@ -86,6 +88,8 @@ pub struct FollowerRead {
     /// Whether the attempt reads its transaction's snapshot, which precedes the commit of every
     /// transaction that is still prepared.
     pub is_pinned: bool,
+    /// Whether the attempt reads the instance's mirror instead of its own replica.
+    pub is_on_mirror: bool,
 }
 
 /// The state that keeps a statement's snapshot valid across time slices.
@@ -197,8 +201,41 @@ impl<'a> StatementAttempt<'a> {
         let shard = state.replicas.shard.as_ref().ok_or_else(starting)?;
         let mut attempt = StatementAttempt::new(state, statement);
         attempt.read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
-        attempt.follower = Some(FollowerRead { is_pinned: pinned.is_some() });
+        attempt.follower = Some(FollowerRead { is_pinned: pinned.is_some(), is_on_mirror: false });
         attempt.create_execution(state).map(|()| attempt)
+    }
+
+    /// Starts an attempt of a query that reads the mirror at the timestamp `at`. No transaction may
+    /// have been prepared there at that time.
+    ///
+    /// # Errors
+    /// The errors of [`Execution::new`].
+    pub fn begin_on_mirror(
+        state: &State,
+        statement: Statement<'a>,
+        at: Timestamp,
+    ) -> SqlResult<StatementAttempt<'a>> {
+        let mirror = state.replicas.following_mirror().ok_or_else(starting)?;
+        let mut attempt = StatementAttempt::new(state, statement);
+        (attempt.read_ts, attempt.bucket_changes) = (at, mirror.ledger.changes());
+        attempt.follower = Some(FollowerRead { is_pinned: true, is_on_mirror: true });
+        attempt.validates_reads = statement.serializable_transaction().is_some();
+        attempt.create_execution(state).map(|()| attempt)
+    }
+
+    #[inline(always)]
+    pub fn is_on_mirror(&self) -> bool {
+        self.follower.is_some_and(|read| read.is_on_mirror)
+    }
+
+    /// Returns the one of `replicas` whose rows the attempt reads, if it exists.
+    #[inline(always)]
+    pub fn replica<'r>(&self, replicas: &'r Replicas) -> Option<&'r ShardReplica> {
+        if self.is_on_mirror() {
+            replicas.mirror.as_ref().map(|mirror| &mirror.replica)
+        } else {
+            replicas.shard.as_ref()
+        }
     }
 
     /// Returns an attempt that has no snapshot and no execution yet.
@@ -259,10 +296,8 @@ impl<'a> StatementAttempt<'a> {
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
         let Statement { prepared, context, side_effects, .. } = self.statement;
-        let shard = state
-            .replicas
-            .shard
-            .as_ref()
+        let shard = self
+            .replica(&state.replicas)
             .filter(|_| self.term.is_some() || self.follower.is_some());
         let at = self.read_ts;
         let snapshot = side_effects.activity();
@@ -360,9 +395,15 @@ impl WriteAdmission<'_> {
 
 /// Returns whether the row versions that `attempt` reads may be gone, because its pin was revoked
 /// for lack of memory, or because its follower has installed a Raft snapshot or applied a bucket
-/// migration.
+/// migration. An attempt that can restart also gives up a mirror whose memory is needed.
 pub fn has_lost_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
-    let Some(shard) = &replicas.shard else { return false };
+    let Some(shard) = attempt.replica(replicas) else { return false };
+    if attempt.is_on_mirror()
+        && replicas.mirror.as_ref().is_some_and(|mirror| mirror.phase == MirrorPhase::Evicted)
+        && !attempt.statement.side_effects.has_released_rows.get()
+    {
+        return true;
+    }
     let is_lost = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
     attempt.follower.is_some() && shard.ledger.changes() != attempt.bucket_changes
         || attempt.snapshot_pin.as_ref().is_some_and(is_lost)
@@ -371,7 +412,7 @@ pub fn has_lost_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) ->
 /// Returns the version of each table that the statement reads or writes, or `None` for a table that
 /// is not in the local store. A version changes when the table is truncated or redefined.
 pub fn table_versions(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
-    let store = replicas.shard.as_ref().map(|shard| &shard.store);
+    let store = attempt.replica(replicas).map(|shard| &shard.store);
     let touches = &attempt.statement.prepared.access;
     let tables = touches.relations.reads.iter().chain(&touches.relations.writes);
     tables.map(|table| store.and_then(|store| store.definition_epoch(*table))).collect()
@@ -446,7 +487,11 @@ impl State {
             let id = attempt.lock_owner.unwrap_or_else(|| self.transactions.next_id(own));
             self.transactions.hold_buckets(id, self.env.now.mono)
         });
-        let store = &mut self.replicas.shard.as_mut()?.store;
+        let store = if attempt.is_on_mirror() {
+            &mut self.replicas.mirror.as_mut()?.replica.store
+        } else {
+            &mut self.replicas.shard.as_mut()?.store
+        };
         let definitions = PinnedDefinitions::new(store, attempt.statement);
         let gc_pin = store.pin(AsOf::ts(attempt.read_ts));
         Some(SnapshotPin { gc_pin, _buckets, table_versions, definitions })

@@ -607,6 +607,9 @@ impl State {
             _ => {}
         }
         match advanced {
+            Poll::Ready(result) if attempt.is_on_mirror() => {
+                Poll::Ready(self.finish_on_mirror(attempt, result))
+            }
             Poll::Pending if self.admission().yields_to_handover(attempt) => {
                 Poll::Ready(AttemptOutcome::HeldBack)
             }

@@ -1,9 +1,9 @@
-//! Execution of a query on a follower of the only replica set that it reads.
+//! Execution of a query on a follower or a mirror of the only replica set that it reads.
 
 use std::task::Poll;
 
-use basalt_base::{SqlError, SqlResult, Timestamp, TransactionId, TransactionProgress};
-use basalt_exec::{CommandTag, Memory, RowSink};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
+use basalt_exec::{CommandTag, ExecOutcome, Memory, RowSink};
 use basalt_plan::{Plan, Prepared};
 use basalt_session::Interrupt;
 use basalt_session::follower_reads::Staleness;
@@ -30,6 +30,12 @@ pub fn is_snapshot_query(prepared: &Prepared) -> bool {
         && !(access.locks_any_rows() || access.effects.has_lasting_effects)
         && !access.effects.reads_connection
         && !(access.effects.uses_sequences || access.relations.reads_sequence)
+}
+
+/// Returns whether a query that has failed on a mirror with `error` might succeed on the leader.
+pub fn is_for_leader(error: &SqlError) -> bool {
+    error.retry_reason.is_some()
+        || matches!(error.state, SqlState::SerializationFailure | SqlState::OutOfMemory)
 }
 
 /// Executes a query on this follower against `snapshot`, and sends its result to `sink`. Returns
@@ -228,7 +234,7 @@ impl State {
     ///
     /// # Errors
     /// `40001` if the plan is outdated or the transaction's snapshot is unusable.
-    fn begin_query(
+    pub fn begin_query(
         &mut self,
         statement: Statement<'_>,
         snapshot: QuerySnapshot,
@@ -281,6 +287,40 @@ impl State {
             }
             _ => Err(SqlError::table_changed()),
         }
+    }
+
+    /// Ends an `attempt` on the mirror whose execution has this `result`.
+    pub fn finish_on_mirror(
+        &mut self,
+        attempt: &StatementAttempt<'_>,
+        result: SqlResult<ExecOutcome>,
+    ) -> AttemptOutcome {
+        let tag = match result {
+            // An internal query can ask for the locks that protect a constraint.
+            Ok(outcome) if !outcome.locks.is_empty() => return AttemptOutcome::Outdated,
+            Ok(outcome) => self.record_mirror_reads(attempt).map(|()| outcome.tag),
+            Err(error) if is_for_leader(&error) => Err(error),
+            // A failed statement still counts as a read, because its error may depend on rows.
+            Err(error) => self.record_mirror_reads(attempt).and(Err(error)),
+        };
+        AttemptOutcome::Finished((tag, None))
+    }
+
+    /// Adds the reads that `attempt` has made on the mirror so far to its serializable transaction,
+    /// if it has one.
+    ///
+    /// # Errors
+    /// `40001` if the transaction no longer has the attempt's snapshot.
+    pub fn record_mirror_reads(&mut self, attempt: &StatementAttempt<'_>) -> SqlResult<()> {
+        let Some(transaction) = attempt.statement.serializable_transaction() else { return Ok(()) };
+        let open = self.followers.mirror.transactions.get_mut(&transaction.id());
+        let (open, mirror) =
+            open.zip(attempt.replica(&self.replicas)).ok_or_else(transaction_lost)?;
+        let tables = attempt.statement.prepared.access.tables();
+        let stored = tables.filter(|table| mirror.store.table(*table).is_some());
+        open.record(attempt.read_ts, stored, attempt.reads.take())?;
+        transaction.record_mirror_read(mirror.group.id());
+        Ok(())
     }
 
     /// Opens the transaction that `progress` identifies on this follower.

@@ -107,7 +107,7 @@ impl StatementAttempt<'_> {
 /// Returns whether `attempt` has released rows, and its tables still have the rows and indexes that
 /// it was planned with. A new index or constraint does not affect its snapshot.
 pub fn outlives_schema_changes(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
-    let (Some(shard), Some(pin)) = (&replicas.shard, &attempt.snapshot_pin) else {
+    let (Some(shard), Some(pin)) = (attempt.replica(replicas), &attempt.snapshot_pin) else {
         return false;
     };
     let PinnedDefinitions { table_changes, versions } = &pin.definitions;
@@ -135,21 +135,19 @@ pub fn needs_query_memory(env: &Env, memory: &MemoryState) -> bool {
 fn has_final_rows(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
     let Statement { prepared, context, .. } = attempt.statement;
     let transaction = context.transaction.as_ref();
-    replicas.uncommitted_index(attempt.observed).is_none()
+    (attempt.is_on_mirror() || replicas.uncommitted_index(attempt.observed).is_none())
         // The query restarts if it reaches a partition that is locked.
         && prepared.access.relations.unconditional.is_none()
         && !transaction.is_some_and(|own| own.needs_validation_after(replicas.own_group()))
         && has_final_definitions(replicas, attempt.statement)
-        && has_all_buckets(replicas, attempt.statement)
+        && has_all_buckets(replicas, attempt)
 }
 
-/// Returns whether `statement`, which has produced rows here, cannot go on to read a bucket of
+/// Returns whether `attempt`, which has produced rows here, cannot go on to read a bucket of
 /// another replica set. It would then have to restart on a coordinator.
-fn has_all_buckets(
-    replicas: &Replicas,
-    Statement { prepared, side_effects, .. }: Statement<'_>,
-) -> bool {
-    let Some(shard) = &replicas.shard else { return true };
+fn has_all_buckets(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
+    let Statement { prepared, side_effects, .. } = attempt.statement;
+    let Some(shard) = attempt.replica(replicas) else { return true };
     side_effects.has_released_rows.get()
         || prepared.stays_in_first_bucket(|table| {
             table.is_global() || shard.ledger.owns_tier(table.buckets())
@@ -160,6 +158,9 @@ impl State {
     /// Adds the reads of `attempt` so far to its transaction. The transaction depends on released
     /// rows even if the query fails, because it can continue from a savepoint.
     fn record_released_reads(&mut self, attempt: &StatementAttempt<'_>) -> SqlResult<()> {
+        if attempt.is_on_mirror() {
+            return self.record_mirror_reads(attempt);
+        }
         let Some(progress) = attempt.transaction else { return Ok(()) };
         let transaction = attempt.statement.context.transaction.as_ref();
         transaction.inspect(|transaction| transaction.record_response(self.replicas.own_group()));
@@ -174,13 +175,15 @@ impl State {
     fn may_suspend(&self, attempt: &StatementAttempt<'_>) -> bool {
         let reads_rows = attempt.term.is_some() || attempt.follower.is_some();
         let holds_back_others =
-            self.replicas.shard.as_ref().filter(|_| reads_rows).is_some_and(|shard| {
+            attempt.replica(&self.replicas).filter(|_| reads_rows).is_some_and(|shard| {
                 let versions = shard.store.writes_after(attempt.read_ts);
                 self.replicas.outbound_migration().is_some()
                     || versions > RETAINED_VERSIONS_MAX
                     || versions as u64 * shard.store.garbage_bytes_per_write() > RETAINED_BYTES_MAX
             });
+        let retains_mirror = attempt.is_on_mirror() && self.replicas.following_mirror().is_none();
         !holds_back_others
+            && !retains_mirror
             && !attempt.statement.context.memory.is_revoked()
             && !needs_query_memory(&self.env, &self.memory)
             && self.check_attempt(attempt).is_none()

@@ -64,7 +64,8 @@ pub struct CatalogView<'a> {
 
 /// Returns the [version](Catalog::statistics_version) of the statistics of `table`.
 pub fn statistics_version(replicas: &Replicas, analyze: &AnalyzeState, table: TableId) -> u64 {
-    replicas.shard.as_ref().map_or(0, |shard| analyze.version(&shard.store, table))
+    let own = || replicas.shard.as_ref().map(|shard| &shard.store);
+    replicas.mirrored_store(table).or_else(own).map_or(0, |store| analyze.version(store, table))
 }
 
 impl<'a> CatalogView<'a> {
@@ -262,6 +263,9 @@ impl Catalog for CatalogView<'_> {
         let (store, analyze) = (&state.replicas.shard.as_ref()?.store, &state.analyze);
         let statistics = analyze.tables().get(&id).cloned();
         let table = self.ring.catalog.by_id(id)?;
+        if let Some(mirrored) = state.replicas.mirrored_store(id) {
+            return Some(TableProfile { rows: mirrored.table_keys(id) as f64, statistics });
+        }
         let Some(scale) = state.replicas.scale_of(table) else {
             return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });
         };

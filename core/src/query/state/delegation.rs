@@ -78,6 +78,8 @@ pub struct Delegation {
     order: VecDeque<StatementKey>,
     /// The keys of `verdicts` whose statements have been seen to notify.
     notifying: BTreeSet<StatementKey>,
+    /// The keys of `verdicts` whose statements have been seen to write or lock rows.
+    writing: BTreeSet<StatementKey>,
 }
 
 impl Delegation {
@@ -133,6 +135,18 @@ impl Delegation {
         }
     }
 
+    /// Returns whether an execution of the statement at its session has written or locked rows.
+    pub fn has_written(&self, key: StatementKey) -> bool {
+        self.writing.contains(&key)
+    }
+
+    /// Records that an execution of a statement with a verdict has written or locked rows.
+    pub fn record_write(&mut self, key: StatementKey) {
+        if self.verdicts.contains_key(&key) {
+            self.writing.insert(key);
+        }
+    }
+
     /// Records that a leader has completed the statement.
     pub fn record_success(&mut self, key: StatementKey) {
         if let Some(Verdict::Delegate { predictor: Predictor::Argument { .. }, score }) =
@@ -159,6 +173,7 @@ impl Delegation {
         {
             self.verdicts.remove(&oldest);
             self.notifying.remove(&oldest);
+            self.writing.remove(&oldest);
         }
     }
 }

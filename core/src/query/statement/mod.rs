@@ -9,7 +9,7 @@ pub mod side_effects;
 use basalt_base::{SqlResult, TableId};
 use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::{Plan, Prepared};
-use basalt_session::{Interrupt, SessionContext};
+use basalt_session::{Interrupt, SessionContext, Transaction};
 use basalt_sysviews::virtual_table::{
     ACTIVITY_TABLE_OIDS, BASALT_STAT_HOT_BUCKETS, PG_SETTINGS, PG_STAT_STATEMENTS,
     PG_STAT_STATEMENTS_INFO, SettingRow,
@@ -48,6 +48,11 @@ impl Statement<'_> {
             .transaction
             .as_ref()
             .is_some_and(|own| own.changes_pending_checks(self.prepared))
+    }
+
+    /// Returns the statement's transaction, unless it has none or runs at READ COMMITTED.
+    pub fn serializable_transaction(&self) -> Option<&Transaction> {
+        self.context.transaction.as_deref().filter(|own| !own.is_read_committed())
     }
 
     /// Returns whether the statement may leave a foreign key violated until its transaction

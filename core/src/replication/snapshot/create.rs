@@ -309,16 +309,8 @@ impl State {
         }
         let shard = self.replicas.shard.as_mut().filter(|shard| shard.can_snapshot())?;
         let (index, term) = (shard.applied, shard.applied_term);
-        let ledger = shard.ledger.as_of(shard.applied);
-        let position = ShardSnapshotState {
-            applied_at: shard.applied_at,
-            schema: shard.schema,
-            ledger,
-            drafts: shard.drafts().clone(),
-            feed: shard.feed.clone(),
-            format: shard.applied_format(),
-            catalog_fence: shard.catalog_fence,
-        };
+        let position =
+            ShardSnapshotState { feed: shard.feed.clone(), ..shard.state_without_feed() };
         self.cold.on_snapshot_begun();
         let state = encode_position(&position, &shard.store, index);
         let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };

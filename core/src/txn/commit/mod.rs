@@ -113,7 +113,8 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
     follower_client::close(instance, transaction);
     transaction.leave_shared_snapshot();
-    let transactions = &mut instance.borrow_mut().transactions;
+    let State { transactions, followers, .. } = &mut *instance.borrow_mut();
+    followers.mirror.transactions.remove(&transaction.id());
     transactions.ended(transaction.id());
     transactions.close(transaction.id());
 }

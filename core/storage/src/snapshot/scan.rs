@@ -108,6 +108,14 @@ impl SnapshotScan {
         }
     }
 
+    /// Limits a scan that has just started to the tables that `is_wanted` accepts, none of which
+    /// may be cold.
+    pub fn retain_tables(&mut self, is_wanted: impl Fn(TableId) -> bool) {
+        self.tables.retain(|rows| is_wanted(rows.table));
+        assert!(self.tables.iter().all(|rows| rows.flushed.is_none()), "a cold table is retained");
+        self.eviction_block = None;
+    }
+
     /// Leaves the next chunk number to a chunk that the caller writes.
     pub fn skip_chunk(&mut self) {
         self.number += 1;
