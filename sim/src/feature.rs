@@ -117,6 +117,7 @@ features! {
         TierOutage "tier-outage" 3 [Tiers] "snapshots of one tier while another one is down";
         CatalogOutage "catalog-outage" 2 [Paced Programs Sharded Homes] "DDL while a replica set is down";
         QuorumLoss "quorum-loss" 5 [EvenReplicas] "the loss of half of the disks, and a recovery";
+        GiveUp "give-up" 3 [Sharded Homes] "the loss of a replica set beside the home, which is given up";
         SiteLoss "site-loss" 7 [Arbiter] "the loss of a site, with a bound on the outage";
         Permanent "permanent" 22 [Paced Replicated] "a minority failure that never heals";
         PartialHealing "partial-healing" 25 [Paced Replicated Network] "only a quorum heals";
@@ -219,6 +220,14 @@ impl Feature {
             (Calm, _) => is_fault || other == Controls,
             // The checks of these families assume that nothing else fails.
             (CatalogOutage | TierOutage | QuorumLoss | SiteLoss, _) if is_fault => true,
+            // The lost replica set must have neither rows of the workload nor decide its commits.
+            (GiveUp, _) if is_fault || other.is_workload() || other.is_copy() => {
+                !matches!(other, Lists | SlowLists | Bank | Registers | Inserts)
+            }
+            (
+                GiveUp,
+                Replicated | Tiers | SpreadHome | GlobalTables | Upgrade | Controls | Verify,
+            ) => true,
             (CatalogOutage, _) if other.is_workload() => other != Programs,
             // Other workloads would run for all of the long fault phase.
             (Shortage, _) if other.is_workload() || other.is_copy() => other != Ballast,

@@ -72,6 +72,11 @@ impl OwnershipCheck {
         self.newest.values().filter(|owned| !owned.buckets.is_empty()).count()
     }
 
+    /// Leaves the buckets of `group` without an owner, because none of its replicas will run again.
+    pub fn forget(&mut self, group: GroupId) {
+        self.newest.remove(&group);
+    }
+
     pub fn process_started(&mut self, host: u16) {
         self.versions.remove(&host);
     }

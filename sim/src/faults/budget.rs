@@ -75,6 +75,10 @@ impl FaultBudget {
             if fault.kind == FaultKind::QuorumLoss && loses_half {
                 continue;
             }
+            // The plans with this fault keep all rows in other replica sets.
+            if fault.kind == FaultKind::SetLoss {
+                continue;
+            }
             match fault.kind.damage() {
                 Damage::BeyondBudget => return false,
                 Damage::None if fault.kind == FaultKind::LateJoin => affected.extend(&fault.nodes),

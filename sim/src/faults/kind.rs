@@ -134,6 +134,7 @@ kinds! {
     97 ProcessLowMemory "operator.low-memory" Operator None "an instance runs with a lower memory limit than the other replicas";
     98 ProcessRolledBack "operator.rolled-back" Operator OneCopy "an instance restarts from an earlier copy of its disk";
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
+    99 SetLoss "topology.set-loss" Members None "the only replica of a replica set is lost for good, and an operator gives it up";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
     75 StepDelay "step.delay" Protocol None "one message of a chosen protocol step arrives after a timeout";
@@ -164,6 +165,7 @@ impl FaultKind {
                     | ProcessSlow
                     | ProcessWiped
                     | QuorumLoss
+                    | SetLoss
                     | PermanentLoss
             )
     }

@@ -27,6 +27,7 @@ const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::HandOver,
     FaultKind::MoveBuckets,
     FaultKind::QuorumLoss,
+    FaultKind::SetLoss,
 ];
 
 /// Returns the survivable fault kinds in `areas`, except those that are scheduled separately.

@@ -70,6 +70,7 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
                 vec![Fault::new(FaultKind::ProcessKill, 3_000, chaos_ms, &[rng.below(3) as u16])]
             }
             QuorumLoss => recovery_faults(plan, rng),
+            GiveUp => vec![set_loss(plan, rng)],
             SiteLoss => arbiter::faults(plan, rng),
             Permanent => vec![permanent_fault(&plan.topology, budget, chaos_ms, rng)],
             _ => continue,
@@ -248,6 +249,12 @@ fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     let kind = FaultKind::QuorumLoss;
     faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1 });
     faults
+}
+
+/// Generates the permanent loss of an instance other than the first, which has the home.
+fn set_loss(plan: &Plan, rng: &mut Rng) -> Fault {
+    let victim = 1 + rng.below(plan.topology.nodes.len() as u64 - 1) as u16;
+    Fault { for_ms: None, ..Fault::new(FaultKind::SetLoss, rng.range(100, 1_000), 0, &[victim]) }
 }
 
 /// Generates the loss of two of four replicas, shortly after one survivor has fallen behind.

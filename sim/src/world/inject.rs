@@ -252,6 +252,7 @@ impl World<'_> {
                 // Keep a single instance off, because it would have no cluster to rejoin.
                 machine.held_down += u32::from(machine.config.peers.len() == 1);
             }
+            FaultKind::SetLoss => self.lose_replica_set(node),
             FaultKind::ProcessKill | FaultKind::PermanentLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);

@@ -279,6 +279,7 @@ impl World<'_> {
         let expels = || self.plan.faults.iter().any(|fault| fault.kind == FaultKind::Expel);
         let are_complete = || self.has_complete_replica_sets(self.core(), size);
         self.are_expulsions_over()
+            && !self.is_giving_up()
             && self.core().all(is_recovered)
             && (any_lost || self.plan.has(Feature::BeyondBudget) || expels() || are_complete())
             && self.core().flat_map(|host| &host.views).all(is_led)

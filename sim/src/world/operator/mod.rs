@@ -8,6 +8,7 @@
 //! | `revert` | restarts an instance from an earlier disk | keep it from serving under its ID |
 //! | this one | lowers a memory limit | keep to the limit |
 //! | `commands` | expels instances, even without room | refuse, finish, or report a stall |
+//! | `give_up` | gives up a lost replica set | serve its buckets again, and keep all other rows |
 //! | `refusals` | expels instances that the cluster needs | refuse |
 //! | `controls`, `statements` | moves leaders and buckets, verifies files | harm no transaction |
 //! | `ballast`, `capacity` | fills the memory with large rows | replace leaders, spread homes |
@@ -24,6 +25,7 @@ mod commands;
 mod controls;
 mod crowd;
 mod duplicate;
+mod give_up;
 mod inspection;
 mod probe;
 mod refusals;
@@ -60,6 +62,8 @@ pub(super) struct Operator {
     /// Whether the expulsions have been refused or have stalled for lack of memory.
     has_given_up: bool,
     has_crowd: bool,
+    /// The name of the replica set that is lost, until its buckets have new owners.
+    lost_set: Option<String>,
     inspection: inspection::Inspection,
     probe: probe::Probe,
     refusals: refusals::Refusals,
@@ -85,6 +89,7 @@ impl World<'_> {
         self.watch_revert();
         self.retry_expulsions();
         self.retry_recovery();
+        self.retry_give_up();
         self.control_when_due();
         self.check_moves_by_load();
         self.check_log_memory();
