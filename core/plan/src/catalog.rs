@@ -167,8 +167,8 @@ pub trait Catalog {
     fn aliases(&self) -> Vec<Arc<FunctionDef>> {
         Vec::new()
     }
-    /// Returns the tables whose indexes must be rebuilt if the function with this OID changes.
-    fn tables_indexed_by(&self, _oid: u32) -> Vec<TableRef> {
+    /// Returns the tables whose expressions must be bound again if the function `oid` changes.
+    fn tables_bound_to(&self, _oid: u32) -> Vec<TableRef> {
         Vec::new()
     }
     /// Returns the tables and materialized views with an index expression or predicate.

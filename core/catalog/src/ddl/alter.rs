@@ -104,6 +104,9 @@ impl Resolver<'_> {
             TableAlteration::DropNotNull { column } => drop_not_null(table, column)?,
             TableAlteration::SetType(new) => self.set_type(builder, new)?,
             TableAlteration::RefreshExpressions(new) => replace_expressions(builder, new)?,
+            TableAlteration::RebindCalls { columns, checks } => {
+                super::inlined_calls::rebind_calls(table, columns, checks);
+            }
             TableAlteration::AddIdentity { column, identity, sequence, options } => {
                 self.add_identity(builder, column, *identity, sequence.clone(), options)?;
             }

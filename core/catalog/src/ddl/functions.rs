@@ -7,9 +7,12 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
 use basalt_expr::Expr;
-use basalt_types::function_def::{FunctionDef, FunctionReturn, Parameter};
+use basalt_types::function_def::{
+    FunctionDef, FunctionReturn, FunctionVolatility, Parameter, ParameterMode,
+};
 use basalt_types::schema::{CheckDef, ColumnDef, TableRef};
 
+use super::inlined_calls::{copies_in, has_copy, has_marked_call};
 use super::namespaces::TEMPORARY_PREFIX;
 use super::{Resolver, SchemaOp, check_name};
 use crate::catalog::{Access, Catalog};
@@ -208,11 +211,14 @@ fn can_rebuild_indexes(table: &TableRef) -> bool {
 }
 
 impl Catalog {
-    /// Returns the tables whose indexes must be rebuilt if the function `oid` changes.
-    pub fn tables_indexed_by(&self, oid: u32) -> Vec<TableRef> {
+    /// Returns the tables whose expressions must be bound again if the function `oid` changes.
+    pub fn tables_bound_to(&self, oid: u32) -> Vec<TableRef> {
         let calls = |column: &ColumnDef| column.hidden && column.calls.contains(&oid);
-        let tables = self.tables.referrers([oid]).filter(|table| can_rebuild_indexes(table));
-        tables.filter(|table| table.columns.iter().any(calls)).cloned().collect()
+        let is_bound = |table: &&TableRef| {
+            can_rebuild_indexes(table) && table.columns.iter().any(calls)
+                || copies_in(table, oid).next().is_some()
+        };
+        self.tables.referrers([oid]).filter(is_bound).cloned().collect()
     }
 }
 
@@ -235,24 +241,26 @@ fn check_not_inlined(
         return Ok(());
     }
     let oid = existing.oid;
-    let is_called = |condition: Expr| {
-        let mut is_found = false;
-        condition.walk(&mut |part| {
-            is_found |= matches!(part, Expr::Call { function, .. } if function.oid == oid);
-        });
-        is_found
-    };
-    let in_check = |check: &CheckDef| {
-        check.calls.contains(&oid)
-            && !Expr::from_bytes(check.condition.clone()).is_ok_and(is_called)
-    };
+    let in_check = |check: &CheckDef| has_copy(&check.condition, &check.calls, oid);
+    // The statement goes on to bind the copies again, which needs a mark on each call.
+    let is_marked = existing.alias.is_none()
+        && existing.inputs().all(|input| input.mode != ParameterMode::Variadic);
     let in_table = |table: &&TableRef| {
-        // The statement goes on to rebuild the indexes, whose expressions are hidden columns.
-        let is_rebuilt = |column: &ColumnDef| column.hidden && can_rebuild_indexes(table);
-        let in_column = |column: &ColumnDef| {
-            column.generated.is_some() && column.calls.contains(&oid) && !is_rebuilt(column)
+        // It also rebuilds the indexes, whose expressions are hidden columns.
+        let is_rebound = |column: &ColumnDef| {
+            if column.hidden {
+                can_rebuild_indexes(table)
+            } else {
+                existing.volatility == FunctionVolatility::Immutable
+            }
         };
-        table.columns.iter().any(in_column) || table.constraints.checks.iter().any(in_check)
+        let in_column = |column: &ColumnDef| {
+            column.generated.is_some() && column.calls.contains(&oid) && !is_rebound(column)
+        };
+        let has_marks = |encoded: &bytes::Bytes| {
+            is_marked && Expr::from_bytes(encoded.clone()).is_ok_and(|expr| has_marked_call(&expr))
+        };
+        table.columns.iter().any(in_column) || !copies_in(table, oid).all(has_marks)
     };
     let mut domains = catalog.types.iter().filter_map(|def| def.domain());
     let user = if let Some(table) = catalog.tables.referrers([oid]).find(in_table) {

@@ -493,6 +493,12 @@ pub enum TableAlteration {
     /// Replaces index expressions, each with the position of its hidden column, and computes them
     /// again.
     RefreshExpressions(Vec<(ColumnIndex, IndexExpression)>),
+    /// Replaces the expressions of generated columns and `CHECK` constraints with the same ones for
+    /// the current bodies of their functions. The rows are neither computed nor checked again.
+    RebindCalls {
+        columns: Vec<(ColumnIndex, IndexExpression)>,
+        checks: Vec<(ConstraintId, IndexExpression)>,
+    },
     /// `ALTER CONSTRAINT`, which changes when a foreign key is checked.
     SetDeferral {
         constraint: String,
@@ -1015,6 +1021,8 @@ wire_enum!(TableAlteration {
     160 = SetExpiry(expression),
     #[since(4)]
     170 = RefreshExpressions(expressions),
+    #[since(5)]
+    171 = RebindCalls { columns, checks },
 });
 
 /// A statement about one trigger.

@@ -175,7 +175,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn generated_value(
+    pub(super) fn generated_value(
         &mut self,
         expr: &ast::Expr,
         at: usize,

@@ -162,8 +162,8 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.functions.aliases().cloned().collect()
     }
 
-    fn tables_indexed_by(&self, oid: u32) -> Vec<TableRef> {
-        self.ring.catalog.tables_indexed_by(oid)
+    fn tables_bound_to(&self, oid: u32) -> Vec<TableRef> {
+        self.ring.catalog.tables_bound_to(oid)
     }
 
     fn tables_with_expression_indexes(&self) -> Vec<TableRef> {

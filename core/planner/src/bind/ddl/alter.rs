@@ -185,7 +185,7 @@ impl DdlBinder<'_, '_> {
                 return Ok(());
             }
             TableAction::Redundant => return Ok(()),
-            TableAction::RefreshExpressions => self.refresh_expressions(state)?,
+            TableAction::RefreshExpressions => return self.refresh_expressions(state),
         };
         state.alterations.push(alteration);
         Ok(())
@@ -465,17 +465,25 @@ impl DdlBinder<'_, '_> {
     }
 
     /// Binds `REFRESH EXPRESSIONS`, which applies the current definitions of functions to the
-    /// indexes.
-    fn refresh_expressions(&mut self, state: &AlterTableState) -> SqlResult<TableAlteration> {
-        if state.table.is_partitioned() || state.table.is_partition() {
-            return Err(SqlError::unsupported("REFRESH EXPRESSIONS with partitions"));
-        }
-        let columns = (0..).zip(&state.table.columns).filter(|(_, def)| !def.calls.is_empty());
+    /// generated columns and constraints, and to the indexes of a table without partitions.
+    fn refresh_expressions(&mut self, state: &mut AlterTableState) -> SqlResult<()> {
+        let table = state.table.clone();
+        let has_partitions = table.is_partitioned() || table.is_partition();
+        let columns = (0..).zip(&table.columns).filter(|(_, def)| !def.calls.is_empty());
         let positions: Vec<ColumnIndex> = columns.map(|(position, _)| position).collect();
         self.with_resolved_names(|binder| {
-            DdlBinder(binder).rebind_index_expressions(state, positions)
+            let mut binder = DdlBinder(binder);
+            let rebound = binder.rebind_calls(&table, &state.draft)?;
+            if has_partitions && rebound.is_none() {
+                return Err(SqlError::unsupported("REFRESH EXPRESSIONS with partitions"));
+            }
+            state.alterations.extend(rebound);
+            if !has_partitions {
+                let expressions = binder.rebind_index_expressions(state, positions)?;
+                state.alterations.push(TableAlteration::RefreshExpressions(expressions));
+            }
+            Ok(())
         })
-        .map(TableAlteration::RefreshExpressions)
     }
 
     /// Binds the index expressions and predicates in the hidden columns at `positions` again, for
@@ -661,6 +669,7 @@ fn uses_column_indexes(alteration: &TableAlteration) -> bool {
         TableAlteration::AddConstraint(_)
         | TableAlteration::SetType(_)
         | TableAlteration::RefreshExpressions(_)
+        | TableAlteration::RebindCalls { .. }
         | TableAlteration::SetExpiry(_) => true,
         TableAlteration::AddColumn(added) => added.column.generated.is_some(),
         _ => false,

@@ -22,6 +22,7 @@ mod foreign_key;
 mod gin_index;
 mod grant;
 mod index_options;
+mod inlined_calls;
 mod partition;
 mod partition_recursion;
 mod policy;

@@ -21,6 +21,7 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::DdlBinder;
+use super::inlined_calls::REBINDING_FORMAT;
 use crate::bind::dml::procedure::{output_columns, parse_body};
 
 impl DdlBinder<'_, '_> {
@@ -274,10 +275,14 @@ impl DdlBinder<'_, '_> {
         old.map_or_else(|| Ok(Vec::new()), |old| self.rebuilds_for(old.oid))
     }
 
-    /// Returns the statements that rebuild the indexes that use the routine `oid`.
+    /// Returns the statements that bind again the expressions of tables that use the routine `oid`.
     pub(super) fn rebuilds_for(&self, oid: u32) -> SqlResult<Vec<(UserId, String)>> {
         let mut statements = Vec::new();
-        for table in self.context.catalog.tables_indexed_by(oid) {
+        for table in self.context.catalog.tables_bound_to(oid) {
+            if basalt_catalog::ddl::copies_in(&table, oid).next().is_some() {
+                let feature = "changing a function that a generated column or a constraint uses";
+                self.exprs.cluster_format.check_feature(REBINDING_FORMAT, feature)?;
+            }
             let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
             statements
                 .push((table.owner, format!("ALTER TABLE {schema}.{name} REFRESH EXPRESSIONS")));
