@@ -126,14 +126,15 @@ impl Comments {
     }
 }
 
-/// Returns the comment keys of a table, its indexes and its constraints.
+/// Returns the comment keys of a table, its row type, its indexes and its constraints.
 fn comment_keys(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
     let keys =
         std::iter::once(table.primary_key_id).chain(table.declared_indexes().iter().map(|i| i.id));
     let keys = keys.flat_map(|index| [(PG_CLASS, index.0), (PG_CONSTRAINT, index.0)]);
     let checks = table.constraints.checks.iter().map(|check| check.id);
     let constraints = checks.chain(table.constraints.foreign_keys.iter().map(|key| key.id));
-    std::iter::once((PG_CLASS, table.id.0))
+    [(PG_CLASS, table.id.0), (PG_TYPE, table.id.0)]
+        .into_iter()
         .chain(keys)
         .chain(table.constraints.triggers.iter().map(|trigger| (PG_TRIGGER, trigger.oid)))
         .chain(table.security.policies.iter().map(|policy| (PG_POLICY, policy.oid)))
@@ -205,6 +206,10 @@ impl Resolver<'_> {
                 let namespace = catalog.namespaces.require(&name.name)?;
                 catalog.check(self.requester, Access::OwnSchema(namespace))?;
                 Ok((PG_NAMESPACE, namespace.id.0))
+            }
+            // The row type of a relation has the relation's OID.
+            ObjectKind::Type if catalog.tables.by_name(&name.schema, &name.name).is_some() => {
+                Ok((PG_TYPE, self.table_to_alter(&name.schema, &name.name)?.id.0))
             }
             ObjectKind::Type => {
                 let def = catalog.types.get(&name.schema, &name.name).ok_or_else(undefined)?;

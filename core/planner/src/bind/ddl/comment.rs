@@ -1,6 +1,7 @@
 //! Binding of `COMMENT ON`: resolves the name of the commented object.
 
 use basalt_ast::QualifiedName;
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CommentRequest, CommentTarget, DatabaseAction, DatabaseRequest, DdlRequest, ObjectName,
@@ -82,7 +83,14 @@ impl DdlBinder<'_, '_> {
     fn comment_target(&mut self, kind: ObjectKind, name: &QualifiedName) -> SqlResult<ObjectName> {
         match kind {
             ObjectKind::Schema => Ok(ObjectName { schema: String::new(), name: name.name.clone() }),
-            ObjectKind::Type => self.existing_type(name),
+            ObjectKind::Type => match (self.existing_type(name), self.find_relation(name)) {
+                (Err(_), Some(Relation::Table(table))) if table.sequence().is_none() => {
+                    let feature = "a comment on the row type of a relation";
+                    self.exprs.cluster_format.check_feature(FormatVersion(5), feature)?;
+                    Ok(ObjectName { schema: table.schema.clone(), name: table.name.clone() })
+                }
+                (found, _) => found,
+            },
             ObjectKind::Index => self.existing_index(name, false)?.ok_or_else(|| {
                 let message = format!("relation \"{}\" does not exist", name.display());
                 SqlError::new(SqlState::UndefinedTable, message)
