@@ -23,7 +23,7 @@ use basalt_exec::memory::row_bytes;
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
-use basalt_plan::{Prepared, ResultColumn};
+use basalt_plan::{Physical, Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
 use basalt_types::Datum;
 
@@ -87,9 +87,20 @@ pub(super) struct Cursor {
     /// a cursor that was declared outside a transaction.
     pub early_settings: Option<Box<EarlySettings>>,
     pub current_key: KeyState,
+    /// The values of the current row, if the cursor [needs them](Cursor::keeps_current_row).
+    pub current_row: Option<Vec<Datum>>,
 }
 
-/// The validity of the key under which a cursor has locked its current row.
+/// A column of the primary key of the table that a statement with `WHERE CURRENT OF` changes.
+pub(crate) struct KeyColumn<'a> {
+    pub table: TableId,
+    pub table_name: &'a str,
+    /// The position of the column in the key.
+    pub position: usize,
+    pub attnum: i16,
+}
+
+/// The validity of the key under which a cursor has read or locked its current row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
     Valid,
@@ -322,18 +333,13 @@ impl Cursors {
         }
     }
 
-    /// Returns the key of the row of `table`, which is called `table_name`, on which the cursor
-    /// `name` is positioned.
+    /// Returns the value of `column` in the row on which the cursor `name` is positioned.
     ///
     /// # Errors
     /// 34000 if the cursor does not exist, 24000 if it is on no such row, and 0A000 if its query
-    /// has no locking clause or the key may belong to another row.
-    pub(crate) fn current_key(
-        &self,
-        name: &Datum,
-        table: TableId,
-        table_name: &str,
-    ) -> SqlResult<Vec<Datum>> {
+    /// neither locks the row nor returns the key, or if the key may belong to another row.
+    pub(crate) fn current_key(&self, name: &Datum, column: &KeyColumn<'_>) -> SqlResult<Datum> {
+        let KeyColumn { table, table_name, position, attnum } = *column;
         let Datum::Text(name) = name else {
             return Err(SqlError::new(SqlState::NullValueNotAllowed, "cursor variable is null"));
         };
@@ -345,8 +351,21 @@ impl Cursors {
             return invalid("is held from a previous transaction");
         }
         if !cursor.prepared.access.locks_any_rows() {
-            return Err(SqlError::unsupported("WHERE CURRENT OF a cursor that locks no rows")
-                .with_hint("Add FOR UPDATE to the query of the cursor."));
+            if !is_simple_scan(&cursor.prepared, table) {
+                let problem = format!("is not a simply updatable scan of table \"{table_name}\"");
+                return invalid(&problem);
+            }
+            let mut columns = cursor.prepared.columns.iter().flat_map(|columns| columns.iter());
+            let Some(at) = columns.position(|column| column.origin == Some((table, attnum))) else {
+                let feature = "WHERE CURRENT OF a cursor without locks or a primary key";
+                return Err(SqlError::unsupported(feature).with_hint(
+                    "Add FOR UPDATE to the query of the cursor, or select the primary key.",
+                ));
+            };
+            let Some(row) = &cursor.current_row else {
+                return invalid("is not positioned on a row");
+            };
+            return cursor.check_key().map(|()| row[at].clone());
         }
         let is_on_last = cursor.position > 0 && cursor.position as u64 == cursor.rows.count();
         let Some(lazy) = cursor.lazy.as_ref().filter(|_| is_on_last) else {
@@ -359,17 +378,10 @@ impl Cursors {
                 "WHERE CURRENT OF a cursor that locks rows in advance",
             ));
         }
-        if cursor.current_key == KeyState::Stale {
-            let feature = "WHERE CURRENT OF after a change of a primary key";
-            return Err(SqlError::unsupported(feature)
-                .with_detail(
-                    "A key was updated, or rows were deleted and inserted, since the fetch.",
-                )
-                .with_hint("Make such changes after the last use of the current row."));
-        }
+        cursor.check_key()?;
         let references = "FOR UPDATE/SHARE reference";
-        match &mut lazy.state.operators.locked_keys(table)[..] {
-            [key] => Ok(std::mem::take(key)),
+        match &lazy.state.operators.locked_keys(table)[..] {
+            [key] => Ok(key.get(position).cloned().unwrap_or(Datum::Null)),
             [] => invalid(&format!("does not have a {references} to table \"{table_name}\"")),
             _ => invalid(&format!("has multiple {references}s to table \"{table_name}\"")),
         }
@@ -433,6 +445,25 @@ impl Cursors {
     }
 }
 
+/// Returns whether `query` reads `table`, and each of its rows comes from one row of a single scan.
+fn is_simple_scan(query: &Prepared, table: TableId) -> bool {
+    let mut node = query.plan.source();
+    loop {
+        node = match node {
+            None | Some(Physical::Scan(_)) => return query.access.tables().any(|id| id == table),
+            Some(
+                Physical::Filter { input, .. }
+                | Physical::Project { input, .. }
+                | Physical::Sort { input, .. }
+                | Physical::Limit { input, .. },
+            ) => Some(&**input),
+            Some(Physical::Motion(motion)) => Some(&*motion.input),
+            Some(Physical::Mark(mark)) => Some(&*mark.input),
+            Some(_) => return false,
+        };
+    }
+}
+
 impl Cursor {
     /// Creates a cursor before the first of `rows`, at `created_at` microseconds since 2000-01-01.
     pub(crate) fn new(definition: CursorDefinition, rows: CursorRows, created_at: i64) -> Cursor {
@@ -455,7 +486,26 @@ impl Cursor {
             requested: 0,
             early_settings: None,
             current_key: KeyState::Valid,
+            current_row: None,
         }
+    }
+
+    /// Returns whether `WHERE CURRENT OF` would take the key from the values of the current row.
+    pub(crate) fn keeps_current_row(&self) -> bool {
+        self.query_loop.is_none() && !self.is_committed && !self.prepared.access.locks_any_rows()
+    }
+
+    /// Fails with SQLSTATE 0A000 if the key of the current row may belong to another row by now.
+    fn check_key(&self) -> SqlResult<()> {
+        if self.current_key != KeyState::Stale {
+            return Ok(());
+        }
+        let since = if self.keeps_current_row() { "cursor was opened" } else { "fetch" };
+        Err(SqlError::unsupported("WHERE CURRENT OF after a change of a primary key")
+            .with_detail(format!(
+                "A key was updated, or rows were deleted and inserted, since the {since}."
+            ))
+            .with_hint("Make such changes after the last use of the current row."))
     }
 
     /// Returns the number of leading rows that must have been computed for `fetch`.

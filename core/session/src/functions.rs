@@ -13,6 +13,7 @@ use basalt_types::{Datum, SqlType, TextContext, text_format};
 
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings};
 use crate::context::SessionContext;
+use crate::cursors::KeyColumn;
 use crate::session_state::{self, SESSION_STATE};
 use crate::{exported_snapshot, listen_notify};
 
@@ -88,9 +89,17 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
         ("current_setting", [Datum::Text(setting), Datum::Bool(missing_ok)]) => {
             Some(current_setting(context, setting, *missing_ok))
         }
-        (CURRENT_OF, [cursor, Datum::Oid(table), Datum::Text(name), Datum::Int4(at)]) => {
-            let key = context.routines.cursors.borrow().current_key(cursor, TableId(*table), name);
-            Some(key.map(|key| key.get(*at as usize).cloned().unwrap_or(Datum::Null)))
+        (
+            CURRENT_OF,
+            [cursor, Datum::Oid(table), Datum::Text(name), Datum::Int4(at), Datum::Int2(attnum)],
+        ) => {
+            let column = KeyColumn {
+                table: TableId(*table),
+                table_name: name,
+                position: *at as usize,
+                attnum: *attnum,
+            };
+            Some(context.routines.cursors.borrow().current_key(cursor, &column))
         }
         ("pg_client_encoding", []) => Some(current_setting(context, "client_encoding", false)),
         ("set_config", [setting, value, local]) => {

@@ -281,7 +281,15 @@ async fn advance(
 ) -> SqlResult<Option<(usize, usize)>> {
     let needed = cursor.rows_needed(fetch);
     compute_rows(frontend, name, cursor, needed).await?;
-    cursor.advance(fetch)
+    let passed = cursor.advance(fetch)?;
+    cursor.current_row = None;
+    if cursor.keeps_current_row() && (1..=cursor.rows.count()).contains(&(cursor.position as u64)) {
+        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
+        if columns.iter().any(|column| column.origin.is_some()) {
+            cursor.current_row = Some(cursor.rows.row(cursor.position, columns).await?);
+        }
+    }
+    Ok(passed)
 }
 
 /// Computes the first `needed` rows of the cursor `name`, or all if there are fewer.
@@ -321,7 +329,10 @@ async fn compute_rows(
             cursor.options.scroll = Some(false);
         }
         values.keep();
-        cursor.current_key = KeyState::Valid;
+        // Without a lock, the key is that of the snapshot in which the cursor was opened.
+        if cursor.prepared.access.locks_any_rows() {
+            cursor.current_key = KeyState::Valid;
+        }
         let fetch = lazy.begin_fetch(frontend.context(), wanted);
         let fetched = frontend.collect(&fetch, &[], values).await;
         cursor.lazy = LazyQuery::end_fetch(frontend.context(), fetch);

@@ -1,7 +1,7 @@
 //! The `WHERE` clause of `UPDATE` and `DELETE`, which can name the current row of a cursor.
 //!
 //! `WHERE CURRENT OF c` compares each column of the table's key with a call that asks the session
-//! for its value in the row that `c` has locked last. Users cannot call that function by its name.
+//! for its value in the row on which `c` is positioned. Users cannot call that function.
 
 use std::sync::Arc;
 
@@ -52,6 +52,7 @@ impl Binder<'_> {
                 Expr::constant(Datum::Oid(table.id.0), SqlType::Oid),
                 Expr::constant(Datum::text(&*table.name), SqlType::Text),
                 Expr::constant(Datum::Int4(position), SqlType::Int4),
+                Expr::constant(Datum::Int2(table.attnum(*at)), SqlType::Int2),
             ];
             let function = Function {
                 oid: 0,
