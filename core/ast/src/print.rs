@@ -183,7 +183,10 @@ impl Print for Overriding {
 
 impl Print for Insert {
     fn print(&self, w: &mut SqlWriter) {
-        put!(w, "INSERT INTO ", self.table, enclosed(" (", &self.columns));
+        let paths = self.paths.iter().cloned().chain(std::iter::repeat(Vec::new()));
+        let targets = self.columns.iter().cloned().zip(paths);
+        let targets = Vec::from_iter(targets.map(|(column, path)| ColumnTarget { column, path }));
+        put!(w, "INSERT INTO ", self.table, enclosed(" (", &targets));
         optional("", &self.overriding).print(w);
         match &self.source {
             Some(source) => put!(w, " ", source),

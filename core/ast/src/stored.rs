@@ -263,15 +263,16 @@ macro_rules! scalars {
     )*};
 }
 
-/// Implements [`Tree`] for structs. `as Variant` reports the struct to a visitor.
+/// Implements [`Tree`] for structs. `as Variant` reports the struct to a visitor. A field after a
+/// semicolon is not stored.
 macro_rules! structs {
-    ($($name:ident $(as $node:ident)? { $($field:ident),* })*) => {$(
+    ($($name:ident $(as $node:ident)? { $($field:ident),* $(; $omitted:ident)? })*) => {$(
         impl Tree for $name {
             fn encode(&self, w: &mut Writer) {
                 $(self.$field.encode(w);)*
             }
             fn decode(r: &mut Reader, depth: usize) -> CodecResult<Self> {
-                Ok($name { $($field: Tree::decode(r, depth)?),* })
+                Ok($name { $($field: Tree::decode(r, depth)?,)* $($omitted: Default::default())? })
             }
             fn traverse(&mut self, visit: &mut Visitor<'_>) {
                 $(if !visit(NodeMut::$node(self)) { return; })?
@@ -335,7 +336,7 @@ structs! {
     QualifiedName as Name { database, schema, name, span }
     ExplainOption { name, value }
     TargetTable as Target { name, is_only, alias }
-    Insert { table, columns, overriding, source, on_conflict, returning }
+    Insert { table, columns, overriding, source, on_conflict, returning; paths }
     OnConflict { target, update }
     ConflictUpdate { assignments, selection }
     Update { table, assignments, from, selection, returning }

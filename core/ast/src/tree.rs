@@ -64,6 +64,9 @@ pub struct Insert {
     pub table: TargetTable,
     /// The column list, which is empty if it is omitted.
     pub columns: Vec<Ident>,
+    /// The [path](ColumnTarget::path) of each listed column, or nothing if all are whole columns.
+    /// It is not part of a stored tree.
+    pub paths: Vec<Vec<Access>>,
     pub overriding: Option<Overriding>,
     /// The rows to insert, or `None` for `DEFAULT VALUES`.
     pub source: Option<Box<Query>>,

@@ -99,6 +99,9 @@ impl<'a> Walker<'_, 'a> {
     fn insert(&mut self, insert: &'a Insert) {
         self.target(&insert.table);
         self.idents(&insert.columns);
+        for path in &insert.paths {
+            self.path(path);
+        }
         if let Some(source) = &insert.source {
             self.query(source);
         }

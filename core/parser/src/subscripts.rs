@@ -20,17 +20,19 @@ use crate::span::Source;
 
 const SENTINEL_PREFIX: char = '$';
 
-/// Rewrites each subscripted target in a `SET` clause, which sqlparser cannot parse, to a qualified
-/// name: `a[2] = 7` becomes `a."$[2]" = 7`.
+/// Rewrites each subscripted target in a `SET` clause or in the column list of an `INSERT` to a
+/// qualified name: `a[2] = 7` becomes `a."$[2]" = 7`.
 pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
-    if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {
+    if !has(&|token| token.token == Token::LBracket)
+        || !has(&|token| is_word(token, "SET") || is_word(token, "INSERT"))
+    {
         return tokens;
     }
     let mut result = Vec::with_capacity(tokens.len());
-    // The current bracket depth, and the depth at which each open `SET` clause began.
+    // The current bracket depth, and the depth at which each open list of targets began.
     let (mut depth, mut clauses) = (0usize, Vec::new());
-    let mut begins_target = false;
+    let (mut begins_target, mut awaits_columns) = (false, false);
     let mut index = 0;
     while let Some(token) = tokens.get(index) {
         index += 1;
@@ -40,7 +42,13 @@ pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<To
         }
         let is_target = std::mem::take(&mut begins_target);
         match &token.token {
-            Token::LParen | Token::LBracket => depth += 1,
+            Token::LParen | Token::LBracket => {
+                depth += 1;
+                if std::mem::take(&mut awaits_columns) && !begins_query(&tokens[index..]) {
+                    clauses.push(depth);
+                    begins_target = true;
+                }
+            }
             Token::RParen | Token::RBracket => {
                 depth = depth.saturating_sub(1);
                 clauses.retain(|clause| *clause <= depth);
@@ -59,6 +67,15 @@ pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<To
                 }
             }
             other => match keyword_of(other) {
+                Keyword::INTO => {
+                    let mut earlier = tokens[..index - 1].iter().rev();
+                    let previous =
+                        earlier.find(|token| !matches!(token.token, Token::Whitespace(_)));
+                    awaits_columns = previous.is_some_and(|token| is_word(token, "INSERT"));
+                }
+                Keyword::DEFAULT | Keyword::SELECT | Keyword::VALUES | Keyword::WITH => {
+                    awaits_columns = false;
+                }
                 Keyword::SET => {
                     clauses.push(depth);
                     begins_target = true;
@@ -74,8 +91,17 @@ pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<To
     result
 }
 
+/// Returns whether `tokens`, which follow an opening parenthesis, begin with a query.
+fn begins_query(tokens: &[TokenWithSpan]) -> bool {
+    let first = tokens.iter().find(|token| !matches!(token.token, Token::Whitespace(_)));
+    first.is_some_and(|first| {
+        first.token == Token::LParen
+            || matches!(keyword_of(&first.token), Keyword::SELECT | Keyword::VALUES | Keyword::WITH)
+    })
+}
+
 /// Returns the token index after the subscripts that start at `from`, or `None` unless there are
-/// subscripts followed by `=`.
+/// subscripts followed by the end of a target.
 fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
     let (mut depth, mut end) = (0usize, None);
     for (index, token) in tokens.iter().enumerate().skip(from) {
@@ -87,7 +113,7 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
                 end = Some(index + 1);
             }
             _ if depth > 0 => {}
-            Token::Eq => return end,
+            Token::Eq | Token::Comma | Token::RParen => return end,
             _ => return None,
         }
     }

@@ -94,9 +94,16 @@ impl Lowering<'_> {
         let alias = insert.table_alias.as_mut().map(|alias| self.ident(&mut alias.alias));
         let alias = alias.transpose()?.map(|name| TableAlias { name, columns: Vec::new() });
         let start = insert.insert_token.0.span.start;
+        let targets = self.list(&mut insert.columns, Self::column_target)?;
+        let (columns, mut paths): (_, Vec<Vec<Access>>) =
+            targets.into_iter().map(|target| (target.column, target.path)).unzip();
+        if paths.iter().all(Vec::is_empty) {
+            paths.clear();
+        }
         Ok(Box::new(Insert {
             table: TargetTable { name, is_only: false, alias },
-            columns: self.insert_columns(&mut insert.columns)?,
+            columns,
+            paths,
             overriding: claim(&mut self.inserts.overriding, start),
             source: insert.source.as_mut().map(|source| self.query(source)).transpose()?,
             on_conflict: match &mut insert.on {
@@ -110,7 +117,7 @@ impl Lowering<'_> {
 
     fn insert_columns(&mut self, columns: &mut Vec<sql::ObjectName>) -> SqlResult<Vec<Ident>> {
         self.list(columns, |this, name| {
-            unsupported(&[(name.0.len() != 1, "INSERT into a part of a column")])?;
+            unsupported(&[(name.0.len() != 1, "INSERT into a part of a column in MERGE")])?;
             Ok(this.parts(name)?.remove(0))
         })
     }

@@ -69,17 +69,31 @@ impl Binder<'_> {
         column: &ColumnDef,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let ColumnTarget { column: name, path } = target;
         if matches!(value, ast::Expr::Default(_)) {
-            let subject = if matches!(path[..], [Access::Field(_)]) {
+            let subject = if matches!(target.path[..], [Access::Field(_)]) {
                 "a subfield"
             } else {
                 "an array element"
             };
             let message = format!("cannot set {subject} to DEFAULT");
-            return Err(self.error_at(SqlState::FeatureNotSupported, message, name.span));
+            return Err(self.error_at(SqlState::FeatureNotSupported, message, target.column.span));
         }
         let new_value = self.expr(value, at)?;
+        let changed = self.with_part(current, target, new_value, column, at);
+        let changed = changed.map_err(|error| self.with_position(error, value.span()))?;
+        self.assign(changed, column)
+    }
+
+    /// Returns the value `current` of `column`, with its part `target` replaced by `new_value`.
+    pub(super) fn with_part(
+        &mut self,
+        current: Expr,
+        target: &ColumnTarget,
+        new_value: Expr,
+        column: &ColumnDef,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let ColumnTarget { column: name, path } = target;
         let changed = match &path[..] {
             [Access::Field(field)] => self.assign_field(current, &field.value, new_value, column),
             chain => {
@@ -90,13 +104,12 @@ impl Binder<'_> {
                 }
             }
         };
-        let changed = changed.map_err(|error| match error.state {
+        changed.map_err(|error| match error.state {
             SqlState::DatatypeMismatch | SqlState::UndefinedColumn => {
                 self.with_position(error, name.span)
             }
-            _ => self.with_position(error, value.span()),
-        })?;
-        self.assign(changed, column)
+            _ => error,
+        })
     }
 
     fn assigned_subscripts(

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use basalt_ast::{self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr};
+use basalt_ast::{
+    self as ast, Access, ColumnTarget, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr,
+};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::declared_expr;
 use basalt_catalog::index_deparse::plain_column;
-use basalt_expr::Expr;
+use basalt_expr::{CastContext, Expr};
 use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Arbiters, Logical, RowCheckStep, access_path};
@@ -22,7 +24,7 @@ use crate::bind::expr::system_columns::XMAX;
 use crate::bind::privileges::arbiter_columns;
 use crate::bind::query::values::{ValuesRow, values_plan};
 use crate::bind::scope::Scope;
-use crate::bind::statement::{BoundConflict, BoundInsert};
+use crate::bind::statement::{BoundConflict, BoundConflictUpdate, BoundInsert};
 use crate::bind::table_draft::table_draft;
 use crate::bind::{Binder, ExprBinder};
 
@@ -34,7 +36,7 @@ impl Binder<'_> {
             Some(alias) => alias.name.value.clone(),
             None => visible.name.clone(),
         };
-        let targets = self.insert_targets(&target, &insert.columns)?;
+        let targets = self.insert_targets(&target, &insert.columns, &insert.paths)?;
         let targets = InsertTargets { overriding: insert.overriding, ..targets };
         self.require_change(&target, Privileges::INSERT);
         let (source, copied) = self.insert_source(&target, &targets, insert)?;
@@ -81,25 +83,39 @@ impl Binder<'_> {
     }
 
     /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible
-    /// columns.
-    fn insert_targets(&mut self, target: &DmlTarget, listed: &[Ident]) -> SqlResult<InsertTargets> {
+    /// columns. `paths` selects a part of each `listed` column, or is empty.
+    fn insert_targets(
+        &mut self,
+        target: &DmlTarget,
+        listed: &[Ident],
+        paths: &[Vec<Access>],
+    ) -> SqlResult<InsertTargets> {
         if listed.is_empty() {
             return Ok(InsertTargets {
                 columns: target.columns(),
+                parts: Vec::new(),
                 listed: false,
                 overriding: None,
             });
         }
         let mut columns = Vec::with_capacity(listed.len());
-        for ident in listed {
+        if !paths.is_empty() && self.resolution.is_some() {
+            let feature = "INSERT into a part of a column in an SQL-standard body";
+            return Err(SqlError::unsupported(feature));
+        }
+        let is_part = |at: usize| paths.get(at).is_some_and(|path| !path.is_empty());
+        for (at, ident) in listed.iter().enumerate() {
             let index = self.target_column(&target.visible, ident)?;
-            if columns.contains(&index) {
+            let earlier = columns.iter().position(|column| *column == index);
+            if earlier.is_some_and(|earlier| !is_part(earlier) || !is_part(at)) {
                 let message = format!("column \"{}\" specified more than once", ident.value);
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             columns.push(index);
         }
-        Ok(InsertTargets { columns, listed: true, overriding: None })
+        let parts = listed.iter().cloned().zip(paths.iter().cloned());
+        let parts = parts.map(|(column, path)| ColumnTarget { column, path }).collect();
+        Ok(InsertTargets { columns, parts, listed: true, overriding: None })
     }
 
     /// Binds the source of an `INSERT` as a plan that produces every column of the table, with
@@ -170,7 +186,8 @@ impl Binder<'_> {
             let exprs = self.values_row(table, targets, row, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }
-        Ok(in_evaluation_order(table, &targets.columns[..width], rows))
+        let listed = if targets.parts.is_empty() { &targets.columns[..width] } else { &[] };
+        Ok(in_evaluation_order(table, listed, rows))
     }
 
     /// Binds one row of `INSERT … VALUES`, whose `values` correspond to the `targets` columns.
@@ -186,6 +203,11 @@ impl Binder<'_> {
         let mut supplied = Vec::with_capacity(values.len());
         for (value, target) in values.iter().zip(&targets.columns) {
             let column = &table.columns[usize::from(*target)];
+            if let Some((part, current)) = targets.next_part(column, &supplied) {
+                targets.check_explicit_value(column)?;
+                supplied.push(self.assign_part(current, part, value, column, at)?);
+                continue;
+            }
             supplied.push(
                 if matches!(value, ast::Expr::Default(_)) || targets.takes_default(column) {
                     self.default_in(column, at)?
@@ -216,7 +238,7 @@ impl Binder<'_> {
         let target = DmlTarget::from_table(table.clone());
         self.require_change(&target, Privileges::INSERT);
         self.changes.push((table.clone(), DmlKind::Insert));
-        let targets = InsertTargets { overriding, ..self.insert_targets(&target, columns)? };
+        let targets = InsertTargets { overriding, ..self.insert_targets(&target, columns, &[])? };
         self.require_inserts(&target, targets.columns.iter().copied().take(values.len()));
         self.values_row(table, &targets, values, at)
     }
@@ -248,8 +270,19 @@ impl Binder<'_> {
                 continue;
             }
             targets.check_explicit_value(column)?;
+            if let Some((part, current)) = targets.next_part(column, &supplied) {
+                let ty = part_type(column, &part.path)
+                    .filter(|_| bound.columns[index].ty == SqlType::Unknown);
+                if let Some(ty) = ty {
+                    self.coerce_output(&mut bound, index, ty, -1, CastContext::Assignment)?;
+                }
+                let value = crate::bind::query::column_expr(&bound.columns, index);
+                let changed = self.with_part(current, part, value, column, &mut at)?;
+                supplied.push(self.assign(changed, column)?);
+                continue;
+            }
             if bound.columns[index].ty == SqlType::Unknown {
-                let context = basalt_expr::CastContext::Assignment;
+                let context = CastContext::Assignment;
                 // The fields of an interval determine how its literal is read.
                 let typmod = if column.ty == SqlType::Interval { column.typmod } else { -1 };
                 self.coerce_output(&mut bound, index, column.ty, typmod, context)?;
@@ -335,10 +368,9 @@ impl Binder<'_> {
             let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        if table.columns.len() > target.table.columns.len() {
-            return Err(SqlError::unsupported(
-                "ON CONFLICT DO UPDATE on a view with computed columns",
-            ));
+        if target.has_subquery_columns() {
+            let feature = "ON CONFLICT DO UPDATE on a view with a correlated subquery";
+            return Err(SqlError::unsupported(feature));
         }
         self.access.read(table.id);
         scope.append(target.protect(target_scope(table, "excluded")?))?;
@@ -346,12 +378,14 @@ impl Binder<'_> {
         (set.allows_marks, filter.allows_marks) = (true, true);
         let assignments =
             self.assignments(table, target.is_view(), &update.assignments, &mut set)?;
+        target.check_assignable(assignments.iter().map(|(column, _)| *column), "update")?;
         self.require_updates(target, &assignments);
         let condition = match &update.selection {
             Some(condition) => Some(self.condition(condition, &mut filter)?),
             None => None,
         };
-        let change = self.conflict_update(assignments, &mut set, condition, &mut filter);
+        let mut change = self.conflict_update(assignments, &mut set, condition, &mut filter);
+        expand_computed_columns(&mut change, target);
         Ok(BoundConflict::Update { arbiters, change })
     }
 
@@ -429,6 +463,29 @@ impl Binder<'_> {
     }
 }
 
+/// Replaces the columns that the view `target` computes in the expressions of `change`. The
+/// executor has only the stored columns of the existing row and of `excluded`, and then the results
+/// of the action's query.
+fn expand_computed_columns(change: &mut BoundConflictUpdate, target: &DmlTarget) {
+    let (width, computed) = (target.table.columns.len(), target.computed_columns());
+    if computed.is_empty() {
+        return;
+    }
+    let visible_width = width + computed.len();
+    let arguments = change.query.iter_mut().flat_map(|query| &mut query.arguments);
+    let values = change.assignments.iter_mut().map(|(_, value)| value);
+    for expr in values.chain(&mut change.condition).chain(arguments.map(|of| &mut of.value)) {
+        expr.rewrite(&mut |part| {
+            let Expr::Column { index, .. } = part else { return };
+            let row = (*index / visible_width).min(2);
+            match (*index - row * visible_width).checked_sub(width).filter(|_| row < 2) {
+                Some(at) => *part = shifted(computed[at].clone(), row * width),
+                None => *index -= row * computed.len(),
+            }
+        });
+    }
+}
+
 /// Returns the hidden column that stores `value` for a unique index. The index may spell it
 /// differently, as a dump does when it writes `lower((email)::text)`. Partial indexes can have one
 /// column each for the same expression, in which case the first represents them all.
@@ -446,12 +503,35 @@ fn unique_expression(table: &TableRef, value: Expr) -> Option<ColumnIndex> {
 /// The target columns of an `INSERT`.
 struct InsertTargets {
     columns: Vec<ColumnIndex>,
+    /// The element or field of each of `columns` that gets a value. Empty if all are whole columns.
+    parts: Vec<ColumnTarget>,
     /// Whether the statement has an explicit column list.
     listed: bool,
     overriding: Option<Overriding>,
 }
 
+/// Returns the type of the part `path` of `column`, or `None` if it has no such part.
+fn part_type(column: &ColumnDef, path: &[Access]) -> Option<SqlType> {
+    match (column.ty, path) {
+        (SqlType::Composite(row), [Access::Field(name)]) => {
+            row.shape().fields.iter().find(|field| field.name == name.value).map(|field| field.ty)
+        }
+        (SqlType::Hstore, _) => Some(SqlType::Text),
+        (ty, _) if path.iter().any(|access| matches!(access, Access::Slice { .. })) => Some(ty),
+        (ty, _) => ty.element().or(Some(ty)),
+    }
+}
+
 impl InsertTargets {
+    /// Returns the target that follows the `supplied` values if it is a part of `column`, together
+    /// with the value that its earlier parts have given that column.
+    fn next_part(&self, column: &ColumnDef, supplied: &[Expr]) -> Option<(&ColumnTarget, Expr)> {
+        let at = supplied.len();
+        let part = self.parts.get(at).filter(|part| !part.path.is_empty())?;
+        let earlier = self.columns[..at].iter().rposition(|other| *other == self.columns[at]);
+        Some((part, earlier.map_or_else(|| Expr::null(column.ty), |at| supplied[at].clone())))
+    }
+
     /// Returns whether `OVERRIDING USER VALUE` makes `column` ignore the supplied value and use its
     /// default.
     fn takes_default(&self, column: &ColumnDef) -> bool {
