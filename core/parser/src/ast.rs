@@ -575,6 +575,7 @@ pub struct CreateTableAsStmt {
     pub columns: Vec<String>,
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
+    pub parameters: Vec<crate::StorageParameter>,
     pub query: Box<Query>,
     /// Whether the statement was written as `SELECT … INTO`.
     pub is_select_into: bool,
@@ -636,6 +637,8 @@ pub enum SchemaDefinition {
         name: String,
         owner: Option<RoleName>,
         if_not_exists: bool,
+        /// The text of each statement within it, in the order in which they run.
+        elements: Vec<String>,
     },
     Rename {
         name: String,

@@ -81,6 +81,7 @@ pub fn into_create_table_as(stmt: Stmt, into: IntoClause) -> SqlResult<Stmt> {
         columns: Vec::new(),
         engine: None,
         distribution: None,
+        parameters: Vec::new(),
         query,
         is_select_into: true,
         is_view: false,

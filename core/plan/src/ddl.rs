@@ -26,6 +26,8 @@ pub struct Ddl {
     /// The statements that afterward rebuild indexes, for `REINDEX` of several tables or for a
     /// replaced function. Each runs as the given role, which has the rights of its table's owner.
     pub rebuilds: Vec<(UserId, String)>,
+    /// The statements within `CREATE SCHEMA`, which afterward run in the new schema as its owner.
+    pub schema_elements: Vec<String>,
     /// The name of the command if each of the `rebuilds` commits separately.
     pub standalone_rebuilds: Option<&'static str>,
     /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
@@ -45,6 +47,7 @@ impl Clone for Ddl {
             temporary: self.temporary,
             revoke: self.revoke.clone(),
             rebuilds: self.rebuilds.clone(),
+            schema_elements: self.schema_elements.clone(),
             standalone_rebuilds: self.standalone_rebuilds,
             likes: self.likes.clone(),
         }
@@ -73,7 +76,10 @@ impl Ddl {
 
     /// Returns whether generated statements follow the schema change.
     pub fn is_compound(&self) -> bool {
-        self.populate.is_some() || self.revoke.is_some() || !self.rebuilds.is_empty()
+        self.populate.is_some()
+            || self.revoke.is_some()
+            || !self.rebuilds.is_empty()
+            || !self.schema_elements.is_empty()
     }
 
     /// Returns the request of a statement that administers replication.
@@ -112,6 +118,7 @@ impl Ddl {
             temporary: None,
             revoke: None,
             rebuilds: Vec::new(),
+            schema_elements: Vec::new(),
             standalone_rebuilds: None,
             likes: Vec::new(),
         }

@@ -173,6 +173,7 @@ fn plan_statement(
         }
         Stmt::Ddl(ddl) => {
             let change = DdlBinder(binder).schema_change(ddl)?;
+            let change = binder.with_temporary_types(change)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
             let procedural = tables
@@ -184,11 +185,9 @@ fn plan_statement(
         }
         Stmt::Definition(definition, options) => {
             let change = DdlBinder(binder).definition(definition)?;
-            let params = if binder.variables.names.is_empty() {
-                Vec::new()
-            } else {
-                binder.param_types()?
-            };
+            let change = binder.with_temporary_types(change)?;
+            let has_query = matches!(**definition, basalt_parser::Definition::CreateTableAs(_));
+            let params = if has_query { binder.param_types()? } else { Vec::new() };
             return Ok(Prepared {
                 params,
                 ..without_rows(Plan::Ddl(change, *options), &mut binder.access)

@@ -124,11 +124,17 @@ impl Resolver<'_> {
                 self.alter_namespace(name, alteration)
             }
             DdlRequest::CreateEnum { name, owner, labels } => {
-                self.create_enum(name, *owner, labels)
+                self.create_type_in(&name.schema, |this| this.create_enum(name, *owner, labels))
             }
-            DdlRequest::CreateDomain(request) => self.create_domain(request),
-            DdlRequest::CreateComposite { name, fields } => self.create_composite(name, fields),
-            DdlRequest::CreateRange { name, subtype } => self.create_range(name, *subtype),
+            DdlRequest::CreateDomain(request) => {
+                self.create_type_in(&request.name.schema, |this| this.create_domain(request))
+            }
+            DdlRequest::CreateComposite { name, fields } => {
+                self.create_type_in(&name.schema, |this| this.create_composite(name, fields))
+            }
+            DdlRequest::CreateRange { name, subtype } => {
+                self.create_type_in(&name.schema, |this| this.create_range(name, *subtype))
+            }
             DdlRequest::Extension(request) => self.change_extension(request),
             DdlRequest::Collation(request) => self.change_collation(request),
             DdlRequest::CreateFunction { def, or_replace } => {

@@ -111,8 +111,6 @@ impl Resolver<'_> {
         owner: UserId,
         labels: &[String],
     ) -> SqlResult<Option<SchemaOp>> {
-        let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(owner)?;
         self.check_new_type(&name.schema, &name.name)?;
         if labels.len() > LABELS_MAX {
@@ -144,8 +142,6 @@ impl Resolver<'_> {
     ) -> SqlResult<Option<SchemaOp>> {
         let CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks, base } =
             request;
-        let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(*owner)?;
         self.check_type_usage(*ty)?;
         self.check_new_type(&name.schema, &name.name)?;
@@ -184,8 +180,6 @@ impl Resolver<'_> {
         name: &ObjectName,
         fields: &[Attribute],
     ) -> SqlResult<Option<SchemaOp>> {
-        let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_new_type(&name.schema, &name.name)?;
         let (oid, array_oid, relation_oid) =
             (self.allocate_oid(), self.allocate_oid(), self.allocate_oid());
@@ -203,8 +197,6 @@ impl Resolver<'_> {
         name: &ObjectName,
         subtype: SqlType,
     ) -> SqlResult<Option<SchemaOp>> {
-        let namespace = self.catalog.namespaces.require(&name.schema)?;
-        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_new_type(&name.schema, &name.name)?;
         let Some(position) = SUBTYPES.iter().position(|ty| *ty == subtype) else {
             let feature = format!("a range type over {}", subtype.sql_name());
@@ -230,6 +222,22 @@ impl Resolver<'_> {
         let oid = self.allocate_oid();
         def.labels.insert(index, EnumLabel { oid, position: sort_key, name: name.into() });
         Ok(())
+    }
+
+    /// Resolves the creation of a type in `schema` with `create`, after checking the user's rights
+    /// in that schema. A temporary schema is created along with its first object.
+    pub(super) fn create_type_in(
+        &mut self,
+        schema: &str,
+        create: impl FnOnce(&mut Self) -> SqlResult<Option<SchemaOp>>,
+    ) -> SqlResult<Option<SchemaOp>> {
+        match self.prepare_schema(schema)? {
+            None => create(self),
+            Some(namespace) => {
+                let ops = [SchemaOp::PutNamespace(namespace)].into_iter().chain(create(self)?);
+                Ok(SchemaOp::batch(ops.collect()))
+            }
+        }
     }
 
     /// Validates the name of a new type. Fails with 42710 if a type or a relation has that name,

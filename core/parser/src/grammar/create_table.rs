@@ -49,7 +49,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CreateTable>> {
     }
     create.on_commit = on_commit(cursor);
     if cursor.peek_keywords(&["AS"]) {
-        return Err(SqlError::unsupported("CREATE TABLE AS with column types or table options"));
+        return Err(SqlError::unsupported("CREATE TABLE AS with column types or constraints"));
     }
     if has_list { Ok(Some(create)) } else { Err(cursor.unexpected()) }
 }

@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 
 use crate::ast::{CreateTableAsStmt, Definition};
 use crate::ddl_options::{ON_COMMIT, distributed, engine, on_commit};
-use crate::table_ast::OnCommit;
+use crate::table_ast::{OnCommit, StorageParameter};
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
@@ -26,6 +26,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         cursor.expect_token(&Token::RParen)?;
     }
     let engine = cursor.consume_keyword("USING").then(|| engine(cursor)).transpose()?;
+    let parameters = storage_parameters(cursor)?;
     let on_commit = on_commit(cursor);
     let distribution =
         cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
@@ -45,12 +46,18 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         columns,
         engine,
         distribution,
+        parameters,
         query,
         is_select_into: false,
         is_view: false,
         with_data,
     };
     Ok(Some(Definition::CreateTableAs(stmt)))
+}
+
+/// Parses an optional `WITH (…)` clause.
+pub(super) fn storage_parameters(cursor: &mut Cursor<'_>) -> SqlResult<Vec<StorageParameter>> {
+    if cursor.consume_keyword("WITH") { super::parameter_list(cursor) } else { Ok(Vec::new()) }
 }
 
 /// Parses an optional `WITH [NO] DATA` clause. Returns false only for `WITH NO DATA`.
@@ -88,6 +95,12 @@ fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
         offset += 1;
     }
     offset += if cursor.peek_keywords_at(offset, &["USING"]) { 2 } else { 0 };
+    if cursor.peek_keywords_at(offset, &["WITH"]) {
+        while !matches!(cursor.peek_token_at(offset), Token::RParen | Token::EOF) {
+            offset += 1;
+        }
+        offset += 1;
+    }
     offset += ON_COMMIT
         .iter()
         .find(|(words, _)| cursor.peek_keywords_at(offset, words))

@@ -1,10 +1,22 @@
 //! Parsing of `CREATE SCHEMA`, `ALTER SCHEMA` and `ALTER TABLE … SET SCHEMA`.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
+use sqlparser::tokenizer::Token;
 
 use crate::ast::{Definition, RoleName, SchemaDefinition};
 use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
+
+/// The leading keywords of each kind of statement within `CREATE SCHEMA`. As in PostgreSQL, the
+/// kinds run in this order, so that a view can precede its table.
+const ELEMENTS: [&[&str]; 6] = [
+    &["CREATE SEQUENCE"],
+    &["CREATE TABLE", "CREATE UNLOGGED TABLE"],
+    &["CREATE VIEW", "CREATE OR REPLACE VIEW", "CREATE RECURSIVE VIEW"],
+    &["CREATE INDEX", "CREATE UNIQUE INDEX"],
+    &["CREATE TRIGGER", "CREATE OR REPLACE TRIGGER", "CREATE CONSTRAINT TRIGGER"],
+    &["GRANT"],
+];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.consume_keywords(&["CREATE", "SCHEMA"]) {
@@ -16,22 +28,53 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     set_schema(cursor)
 }
 
-/// Parses the rest of `CREATE SCHEMA`: `[IF NOT EXISTS] name [AUTHORIZATION role]`. If the name is
-/// omitted, the schema is named after the role.
+/// Parses the rest of `CREATE SCHEMA`: `[IF NOT EXISTS] name [AUTHORIZATION role] [statement …]`.
+/// If the name is omitted, the schema is named after the role.
 fn create_schema(cursor: &mut Cursor<'_>) -> SqlResult<SchemaDefinition> {
     let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let name = if cursor.peek_keywords(&["AUTHORIZATION"]) { None } else { Some(cursor.name()?) };
     let owner = if cursor.consume_keyword("AUTHORIZATION") { Some(role(cursor)?) } else { None };
-    if cursor.peek_keywords(&["CREATE"]) || cursor.peek_keywords(&["GRANT"]) {
-        return Err(SqlError::unsupported("a statement within CREATE SCHEMA")
-            .with_hint("Run it as a separate statement after CREATE SCHEMA."));
+    let elements = elements(cursor);
+    if if_not_exists && !elements.is_empty() {
+        let message = "CREATE SCHEMA IF NOT EXISTS cannot include schema elements";
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }
     let name = match (name, &owner) {
         (Some(name), _) => name,
         (None, Some(RoleName::Named(role))) => role.clone(),
         (None, _) => return Err(SqlError::unsupported("CREATE SCHEMA AUTHORIZATION CURRENT_USER")),
     };
-    Ok(SchemaDefinition::Create { name, owner, if_not_exists })
+    Ok(SchemaDefinition::Create { name, owner, if_not_exists, elements })
+}
+
+/// Consumes the statements within `CREATE SCHEMA`, and returns their texts in the order of
+/// [`ELEMENTS`].
+fn elements(cursor: &mut Cursor<'_>) -> Vec<String> {
+    let kind_of_next = |cursor: &Cursor<'_>| {
+        let is_next = |words: &&str| cursor.peek_keywords(&Vec::from_iter(words.split(' ')));
+        ELEMENTS.iter().position(|forms| forms.iter().any(is_next))
+    };
+    let mut elements = Vec::new();
+    while let Some(kind) = kind_of_next(cursor) {
+        let (start, mut depth) = (cursor.offset(), 0usize);
+        loop {
+            let is_label = cursor.peek().token == Token::Period || cursor.peek_keywords(&["AS"]);
+            match cursor.peek().token {
+                Token::EOF | Token::SemiColon => break,
+                Token::LParen => depth += 1,
+                Token::RParen => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            cursor.advance();
+            let is_option = cursor.peek_keywords(&["GRANT", "OPTION"]);
+            if depth == 0 && !is_label && !is_option && kind_of_next(cursor).is_some() {
+                break;
+            }
+        }
+        elements.push((kind, cursor.text_from(start).to_owned()));
+    }
+    elements.sort_by_key(|(kind, _)| *kind);
+    elements.into_iter().map(|(_, text)| text).collect()
 }
 
 fn alter_schema(cursor: &mut Cursor<'_>) -> SqlResult<SchemaDefinition> {

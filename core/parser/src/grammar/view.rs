@@ -149,7 +149,8 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let (name, columns) = name_with_columns(cursor)?;
     let engine = cursor.consume_keyword("USING").then(|| engine(cursor)).transpose()?;
-    if cursor.peek_keywords(&["WITH"]) || cursor.peek_keywords(&["TABLESPACE"]) {
+    let parameters = super::create_table_as::storage_parameters(cursor)?;
+    if cursor.peek_keywords(&["TABLESPACE"]) {
         return Err(cursor.unsupported_clause("CREATE MATERIALIZED VIEW"));
     }
     cursor.expect_keyword("AS")?;
@@ -163,6 +164,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         columns,
         engine,
         distribution: None,
+        parameters,
         query,
         is_select_into: false,
         is_view: true,

@@ -232,6 +232,8 @@ pub struct Binder<'a> {
     has_unchecked_domain: bool,
     /// Whether the definition being resolved is the body of a routine.
     stores_body: bool,
+    /// Whether the statement names a type in a temporary schema.
+    names_temporary_type: bool,
     /// A table whose `ctid` the statement reads, and says nothing about the order of insertion.
     pub unordered_table: Option<TableRef>,
 }
@@ -423,6 +425,7 @@ impl<'a> Binder<'a> {
             has_unchecked_domain: false,
             has_whole_row: false,
             stores_body: false,
+            names_temporary_type: false,
             unordered_table: None,
         }
     }
@@ -559,7 +562,8 @@ impl<'a> Binder<'a> {
                 let message = "cannot create relations in temporary schemas of other sessions";
                 return Err(self.error_at(SqlState::InvalidTableDefinition, message, name.span));
             }
-            // A type there would take precedence in every `SECURITY DEFINER` routine.
+            // An operator or collation there would take precedence in every `SECURITY DEFINER`
+            // routine.
             if is_temporary(schema) {
                 return Err(SqlError::unsupported("a temporary object of this kind"));
             }

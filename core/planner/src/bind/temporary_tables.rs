@@ -1,11 +1,14 @@
-//! Schema resolution for temporary relations and routines.
+//! Schema resolution for temporary relations, routines and types.
 //!
 //! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is on the
 //! search path, which never has that of another session.
 
 use basalt_ast::QualifiedName;
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::OnCommit;
+use basalt_catalog::ddl::DdlRequest;
+use basalt_plan::{Ddl, OnCommit};
+use basalt_types::schema::ColumnDef;
 
 use super::Binder;
 pub use basalt_catalog::ddl::namespaces::TEMPORARY_PREFIX;
@@ -75,6 +78,59 @@ impl<'a> Binder<'a> {
             Some(_) => self.new_table_schema(name, None),
             None => Ok((self.creation_schema(name)?, None)),
         }
+    }
+
+    /// Returns the schema in which to create the type `name`, which may be the temporary one.
+    pub(super) fn new_type_schema(&self, name: &QualifiedName) -> SqlResult<String> {
+        let (schema, temporary) = self.new_routine_schema(name)?;
+        if temporary.is_some() {
+            self.exprs.cluster_format.check_feature(FormatVersion(5), "a temporary type")?;
+        }
+        Ok(schema)
+    }
+
+    /// Marks `change` as temporary if it creates a temporary type.
+    ///
+    /// # Errors
+    /// `0A000` if it makes a permanent object depend on a temporary type, which could keep the type
+    /// from being dropped at the end of its session.
+    pub fn with_temporary_types(&self, mut change: Ddl) -> SqlResult<Ddl> {
+        let has_temporary_type = |column: &ColumnDef| {
+            let ty = column.ty.element().unwrap_or(column.ty);
+            let oid = column.domain.as_ref().map(|domain| domain.oid).or(ty.definition_oid());
+            let def = oid.and_then(|oid| self.context.catalog.user_type_by_oid(oid));
+            def.is_some_and(|def| is_temporary(&def.schema))
+        };
+        let mut uses_type = self.names_temporary_type;
+        let mut new_type_schema = None;
+        let schema = match &change.request {
+            Some(
+                DdlRequest::CreateEnum { name, .. }
+                | DdlRequest::CreateComposite { name, .. }
+                | DdlRequest::CreateRange { name, .. },
+            ) => new_type_schema.insert(&name.schema).as_str(),
+            Some(DdlRequest::CreateDomain(domain)) => {
+                new_type_schema.insert(&domain.name.schema).as_str()
+            }
+            Some(
+                DdlRequest::CreateTable(table) | DdlRequest::CreateMaterializedView { table, .. },
+            ) => {
+                uses_type |= table.columns.iter().any(has_temporary_type);
+                &table.schema
+            }
+            Some(DdlRequest::AlterTable(request)) => &request.schema,
+            None | Some(DdlRequest::DropFunctions { .. } | DdlRequest::Comment(_)) => {
+                TEMPORARY_SCHEMA
+            }
+            Some(_) => "",
+        };
+        if uses_type && !is_temporary(schema) && change.temporary.is_none() {
+            return Err(SqlError::unsupported("a temporary type in this definition"));
+        }
+        if new_type_schema.is_some_and(|schema| is_temporary(schema)) {
+            change.temporary = Some(OnCommit::PreserveRows);
+        }
+        Ok(change)
     }
 
     /// Fails with 0A000 if one of the functions `oids` is temporary. A column, constraint or domain

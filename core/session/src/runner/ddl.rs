@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_catalog::ddl::DdlRequest;
 use basalt_catalog::roles::ADMIN;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_types::{Datum, SqlType};
@@ -13,8 +14,8 @@ use crate::context::SessionContext;
 use crate::engine::{StatementEngine, Tag};
 
 /// Completes the schema change `prepared`, which the engine has applied with the result `tag`.
-/// Registers a temporary table, and runs the statements that revoke privileges, rebuild indexes
-/// or fill a table.
+/// Registers a temporary table, and runs the statements that revoke privileges, rebuild indexes,
+/// or fill a table or a schema.
 /// Returns `tag`, or `SELECT` with the row count if a new table was filled.
 pub async fn finish_ddl(
     frontend: &mut impl Frontend,
@@ -22,7 +23,9 @@ pub async fn finish_ddl(
     params: &[Datum],
     tag: Tag,
 ) -> SqlResult<Tag> {
-    let Plan::Ddl(Ddl { revoke, rebuilds, populate, .. }, _) = &prepared.plan else {
+    let Plan::Ddl(Ddl { request, schema_elements, revoke, rebuilds, populate, .. }, _) =
+        &prepared.plan
+    else {
         return Ok(tag);
     };
     // The routine context has completed the statement before its last event triggers.
@@ -31,6 +34,11 @@ pub async fn finish_ddl(
     }
     let context = frontend.context();
     context.routines.temporary.borrow_mut().register(prepared, context.transaction.is_some());
+    if let Some(DdlRequest::CreateNamespace { name, owner, .. }) = request {
+        for statement in schema_elements {
+            run_in_schema(frontend, name, *owner, statement).await?;
+        }
+    }
     if let Some(revoke) = revoke {
         run_generated(frontend, None, Generated::plain(revoke), &[], &[]).await?;
     }
@@ -83,10 +91,37 @@ async fn run_generated(
     }
     .await;
     if let Some(saved) = saved {
-        let context = frontend.context_mut();
-        *context = SessionContext { transaction: context.transaction.take(), ..saved };
+        restore_context(frontend, saved);
     }
     result
+}
+
+/// Runs `sql` as the `owner` of the new `schema`, with that schema first on the search path.
+async fn run_in_schema(
+    frontend: &mut impl Frontend,
+    schema: &str,
+    owner: UserId,
+    sql: &str,
+) -> SqlResult<()> {
+    frontend.apply_settings();
+    let saved = match frontend.context() {
+        context if context.user == owner => context.clone(),
+        _ => become_owner(frontend, owner)?,
+    };
+    let path = [schema.to_owned()].into_iter().chain(saved.search_path.iter().cloned());
+    frontend.context_mut().search_path = Vec::from_iter(path).into();
+    let result = run_generated(frontend, None, Generated::plain(sql), &[], &[]).await;
+    restore_context(frontend, saved);
+    // A position would refer to the text of `sql`, and not to that of the client's statement.
+    result.map(drop).map_err(|mut error| {
+        error.fields.position = None;
+        error
+    })
+}
+
+fn restore_context(frontend: &mut impl Frontend, saved: SessionContext) {
+    let context = frontend.context_mut();
+    *context = SessionContext { transaction: context.transaction.take(), ..saved };
 }
 
 /// Makes `owner` the current user, with restricted settings. Returns the previous context.

@@ -25,7 +25,7 @@ use basalt_types::stored_tree::StoredTree;
 
 use super::constraint::dedup_unique_constraints;
 use super::sequence::serial_type;
-use super::{DdlBinder, index_options, storage_parameters};
+use super::{DdlBinder, index_options};
 use crate::bind::expr::user_type::ResolvedType;
 use crate::bind::query::is_descending;
 use crate::bind::query::select::column_name;
@@ -99,19 +99,13 @@ impl DdlBinder<'_, '_> {
             table.columns[usize::from(*key)].nullable = false;
         }
         let is_partitioned = stmt.partitioning.by.is_some();
-        table.options = storage_parameters::heap_options(&create.parameters, is_partitioned)?;
-        table.expires_at = self.expiry(&create.parameters, &table)?;
-        table.columns.extend(self.row_version_column(&create.parameters)?);
-        let from_parameters = storage_parameters::distribution(&create.parameters)?;
-        if from_parameters.is_some() && stmt.distribution.is_some() {
-            return Err(storage_parameters::conflicting_distributions());
-        }
-        self.set_distribution(from_parameters.as_ref().or(stmt.distribution.as_ref()), &mut table)?;
+        let distribution = stmt.distribution.as_ref();
+        let is_specified =
+            self.apply_parameters(&create.parameters, distribution, is_partitioned, &mut table)?;
         if let Some((strategy, keys)) = &stmt.partitioning.by {
             table.partition_by = Some(self.partition_key(*strategy, keys, &table)?);
         }
         if let (Some(parent), Some((_, bound))) = (&parent, &stmt.partitioning.of) {
-            let is_specified = from_parameters.is_some() || stmt.distribution.is_some();
             super::partition::inherit_distribution(parent, is_specified, &mut table);
             table.partition_of = Some(self.partition_place(parent, bound)?);
         }

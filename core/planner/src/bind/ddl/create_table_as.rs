@@ -25,10 +25,12 @@ impl DdlBinder<'_, '_> {
         self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
         self.allows_modifying_cte = !stmt.is_view;
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
-        if stmt.variables.is_none() && !self.param_types()?.is_empty() {
-            return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
-        }
         let tree = if stmt.is_view {
+            if stmt.variables.is_none() && !self.param_types()?.is_empty() {
+                let message = "materialized views may not be defined using bound parameters";
+                return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+            }
+            super::storage_parameters::check_view_parameters(&stmt.parameters)?;
             self.stored_view_query(&stmt.query)?
         } else {
             let mut binder = self.resolver();
@@ -65,7 +67,7 @@ impl DdlBinder<'_, '_> {
             unlogged: stmt.unlogged,
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
-        self.set_distribution(stmt.distribution.as_ref(), &mut request)?;
+        self.apply_parameters(&stmt.parameters, stmt.distribution.as_ref(), false, &mut request)?;
         let insert = insert_statement(&table, &mut query);
         let populate = stmt.with_data.then(|| Populate {
             clear: None,

@@ -118,14 +118,14 @@ impl DdlBinder<'_, '_> {
 
     fn schema_definition(&self, definition: &SchemaDefinition) -> SqlResult<Ddl> {
         Ok(match definition {
-            SchemaDefinition::Create { name, owner, if_not_exists } => {
+            SchemaDefinition::Create { name, owner, if_not_exists, elements } => {
                 let owner = match owner {
                     Some(owner) => self.role(owner)?,
                     None => self.context.user,
                 };
                 let (name, if_not_exists) = (name.clone(), *if_not_exists);
                 let request = DdlRequest::CreateNamespace { name, owner, if_not_exists };
-                Ddl::new("CREATE SCHEMA", request)
+                Ddl { schema_elements: elements.clone(), ..Ddl::new("CREATE SCHEMA", request) }
             }
             SchemaDefinition::Rename { name, to } => {
                 let alteration = NamespaceAlteration::RenameTo(to.clone());

@@ -97,12 +97,43 @@ pub(super) fn heap_options(
     Ok(own)
 }
 
+/// Fails with 0A000 if one of the `parameters` of a materialized view applies only to tables.
+pub(super) fn check_view_parameters(parameters: &[StorageParameter]) -> SqlResult<()> {
+    match parameters.iter().find(|(name, _)| has_effect(name) || name == ROW_VERSIONS) {
+        Some((name, _)) => {
+            Err(SqlError::unsupported(format!("\"{name}\" for a materialized view")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Returns whether the parameter `name` is one of Basalt's own, which are not merely recorded.
 fn has_effect(name: &str) -> bool {
     DISTRIBUTION.contains(&name) || name == Expiry::PARAMETER
 }
 
 impl DdlBinder<'_, '_> {
+    /// Applies the storage `parameters` and the `DISTRIBUTED` clause of a new `table`. Returns
+    /// whether either specifies its distribution.
+    pub(super) fn apply_parameters(
+        &mut self,
+        parameters: &[StorageParameter],
+        clause: Option<&DistributedClause>,
+        is_partitioned: bool,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<bool> {
+        table.options = heap_options(parameters, is_partitioned)?;
+        table.expires_at = self.expiry(parameters, table)?;
+        table.columns.extend(self.row_version_column(parameters)?);
+        let from_parameters = distribution(parameters)?;
+        if from_parameters.is_some() && clause.is_some() {
+            return Err(conflicting_distributions());
+        }
+        let specified = from_parameters.as_ref().or(clause);
+        self.set_distribution(specified, table)?;
+        Ok(specified.is_some())
+    }
+
     /// Returns the changes of `table`, apart from its distribution, by `SET (set)` and
     /// `RESET (reset)`. `draft` has its current columns. Fails like [`heap_options`].
     pub(super) fn parameter_alterations(

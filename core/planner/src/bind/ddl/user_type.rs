@@ -32,7 +32,7 @@ impl DdlBinder<'_, '_> {
         match stmt {
             TypeStmt::CreateEnum { name, labels, if_not_exists } => {
                 let name =
-                    ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+                    ObjectName { schema: self.new_type_schema(name)?, name: name.name.clone() };
                 let tag = if *if_not_exists { "DO" } else { "CREATE TYPE" };
                 let known = self.context.catalog.user_type(&name.schema, &name.name);
                 if *if_not_exists && known.is_some() {
@@ -99,7 +99,7 @@ impl DdlBinder<'_, '_> {
         name: &QualifiedName,
         fields: &[AttributeDef],
     ) -> SqlResult<Ddl> {
-        let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+        let name = ObjectName { schema: self.new_type_schema(name)?, name: name.name.clone() };
         let mut known: Vec<Attribute> = Vec::with_capacity(fields.len());
         for field in fields {
             if known.iter().any(|known| known.field.name == field.name) {
@@ -112,7 +112,7 @@ impl DdlBinder<'_, '_> {
     }
 
     fn create_range(&mut self, name: &QualifiedName, subtype: &TypeName) -> SqlResult<Ddl> {
-        let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+        let name = ObjectName { schema: self.new_type_schema(name)?, name: name.name.clone() };
         let ResolvedType { ty, domain, .. } = self.resolve_type(subtype)?;
         if domain.is_some() {
             return Err(SqlError::unsupported("a range type over a domain"));
@@ -142,7 +142,7 @@ impl DdlBinder<'_, '_> {
         data_type: &TypeName,
         options: &[ColumnOption],
     ) -> SqlResult<Ddl> {
-        let schema = self.creation_schema(name)?;
+        let schema = self.new_type_schema(name)?;
         let ResolvedType { mut ty, typmod, domain } = self.resolve_type(data_type)?;
         if domain.as_ref().is_some_and(|base| base.is_array) {
             return Err(SqlError::unsupported("a domain over an array of a domain"));

@@ -15,7 +15,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::function::is_built_in;
 use super::sql_function::check_depth;
-use crate::bind::{Binder, ExprBinder, type_names};
+use crate::bind::{Binder, ExprBinder, is_temporary, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
@@ -68,6 +68,7 @@ impl Binder<'_> {
         };
         self.access.relations.definitions.push(def.version);
         self.record_reference(&name, def.oid());
+        self.names_temporary_type |= is_temporary(&def.schema);
         let ty = def.ty();
         Ok(match def.domain() {
             Some(domain) => {
@@ -183,6 +184,21 @@ impl Binder<'_> {
         Ok(conditions)
     }
 
+    /// Returns a condition that is true if `value` satisfies the constraints of `domain`, and
+    /// otherwise false.
+    pub(super) fn satisfies_domain(&mut self, value: &Expr, domain: &DomainDef) -> SqlResult<Expr> {
+        Self::check_repeatable(value)?;
+        check_domain_cast_size(value, domain)?;
+        let holds = |check: RowCheckStep| Expr::IsTruth {
+            input: Box::new(check.condition),
+            truth: basalt_expr::tree::Truth::False,
+            negated: true,
+        };
+        let all = Expr::and(RowCheckStep::for_domain(domain, value)?.into_iter().map(holds));
+        self.calls_user_code |= all.calls_user_code();
+        Ok(all)
+    }
+
     /// Fails with 0A000 if `value` could change between its check and its use.
     pub(in crate::bind) fn check_repeatable(value: &Expr) -> SqlResult<()> {
         if is_volatile(value) {
@@ -201,7 +217,8 @@ impl Binder<'_> {
             return Some(def);
         }
         self.require_schema_usage(name);
-        let schema = name.schema.as_deref().or_else(|| self.type_schema(&name.name))?;
+        let written = name.schema.as_deref().map(|schema| self.resolve_schema_alias(schema));
+        let schema = written.or_else(|| self.type_schema(&name.name))?;
         catalog.user_type(schema, &name.name).filter(|_| name.oid().is_none())
     }
 
