@@ -213,8 +213,10 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
     BY_NAME.get(name).into_iter().flatten().copied()
 }
 
-/// The OIDs of the functions and aggregates that PostgreSQL has added since version 15.
-pub const LATER_OIDS: std::ops::Range<u32> = 6273..7000;
+/// Returns whether PostgreSQL has added the function or aggregate `oid` since version 15.
+pub fn is_later_addition(oid: u32) -> bool {
+    matches!(oid, 6208..=6223 | 6273..7000)
+}
 
 /// Returns whether `name` is an output or send function of a family of types, such as `array_out`.
 pub fn is_polymorphic_io(name: &str) -> bool {

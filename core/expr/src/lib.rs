@@ -76,6 +76,7 @@ pub mod user_function;
 mod volatility;
 pub mod window;
 
+pub use functions::later_versions::{IS_VALID_INPUT, SORT_ARRAY};
 pub use functions::record_sets::row_type;
 
 pub use aggregate::Aggregate;

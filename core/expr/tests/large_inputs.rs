@@ -37,18 +37,19 @@ const HELD_PER_REPORTED: usize = 3;
 /// input at the speed of memory.
 const SINGLE_PASS: &str = "
     array_append array_cat array_dims array_fill array_length array_lower array_ndims
-    array_prepend array_set_element array_set_slice array_slice array_upper ascii bpcharout
-    bpcharsend byteain byteasend cardinality char_length character_length charin citextout
-    citextsend concat concat_ws domain_check elem_contained_by_multirange generate_subscripts
-    get_byte icount inlined_call inlined_cast inlined_syntax isempty json::name json::text
-    json_build_array json_out json_send json_typeof jsonb::name jsonb::text jsonb_out jsonb_send
-    jsonb_typeof lower_inc lower_inf multirange_adjacent_multirange multirange_adjacent_range
-    multirange_after_multirange multirange_after_range multirange_before_multirange
-    multirange_before_range multirange_contains_elem multirange_contains_range
-    multirange_overlaps_multirange multirange_overlaps_range multirange_overleft_multirange
-    multirange_overleft_range multirange_overright_multirange multirange_overright_range namein
-    num_nonnulls num_nulls numnode pg_column_compression pg_column_size quote_ident quote_literal
-    quote_nullable range_adjacent_multirange range_after_multirange range_before_multirange
+    array_prepend array_reverse array_sample array_set_element array_set_slice array_shuffle
+    array_slice array_upper ascii basalt_is_valid_input bpcharout bpcharsend byteain byteasend
+    cardinality char_length character_length charin citextout citextsend concat concat_ws
+    domain_check elem_contained_by_multirange generate_subscripts get_byte icount inlined_call
+    inlined_cast inlined_syntax isempty json::name json::text json_build_array json_out json_send
+    json_typeof jsonb::name jsonb::text jsonb_out jsonb_send jsonb_typeof lower_inc lower_inf
+    multirange_adjacent_multirange multirange_adjacent_range multirange_after_multirange
+    multirange_after_range multirange_before_multirange multirange_before_range
+    multirange_contains_elem multirange_contains_range multirange_overlaps_multirange
+    multirange_overlaps_range multirange_overleft_multirange multirange_overleft_range
+    multirange_overright_multirange multirange_overright_range namein num_nonnulls num_nulls
+    numnode pg_column_compression pg_column_size quote_ident quote_literal quote_nullable
+    range_adjacent_multirange range_after_multirange range_before_multirange
     range_contained_by_multirange range_merge range_overlaps_multirange range_overleft_multirange
     range_overright_multirange repeat row_identifier set_byte sql_is_json sql_json_array
     sql_json_object starts_with tconvert text::bytea text::char text::name text::refcursor

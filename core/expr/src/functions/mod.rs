@@ -16,6 +16,7 @@ pub mod hash;
 mod inet;
 mod introspection;
 pub mod json;
+pub(crate) mod later_versions;
 mod lsn;
 pub mod macaddr;
 mod math;
@@ -64,6 +65,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     formatting::ROWS,
     session::ROWS,
     array::ROWS,
+    later_versions::ROWS,
     series::ROWS,
     format::ROWS,
     json::TABLES[0],

@@ -1,4 +1,4 @@
-//! The names of PostgreSQL 15 functions that Basalt does not implement. Calling one reports an
+//! The names of PostgreSQL's functions that Basalt does not implement. Calling one reports an
 //! unsupported feature (0A000), whereas any other unknown name is an undefined function (42883).
 
 use basalt_types::extension::ExtensionSet;

@@ -149,6 +149,9 @@ fn item(cursor: &mut Cursor<'_>) -> SqlResult<Item> {
 fn privilege_list(items: &[Item]) -> SqlResult<PrivilegeList> {
     let mut list = PrivilegeList::default();
     for Item { word, columns } in items {
+        if word == "maintain" {
+            return Err(SqlError::unsupported("the MAINTAIN privilege"));
+        }
         let is_all = word == "all" && items.len() == 1;
         let all = is_all.then(|| AclKind::Column.all());
         let Some(privileges) = all.or_else(|| Privileges::from_keyword(word)) else {

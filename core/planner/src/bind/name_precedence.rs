@@ -44,7 +44,7 @@ fn is_own_function(name: &str) -> bool {
     let aggregates = aggregate::AGGREGATES.iter().filter(|aggregate| aggregate.name == name);
     let oids = function::named(name).map(|function| function.oid);
     let lowest = oids.chain(aggregates.map(|aggregate| aggregate.oid)).min();
-    lowest.is_some_and(|oid| oid >= FIRST_OWN_OID || function::LATER_OIDS.contains(&oid))
+    lowest.is_some_and(|oid| oid >= FIRST_OWN_OID || function::is_later_addition(oid))
         && !name.starts_with("pg_")
 }
 
@@ -105,6 +105,8 @@ impl Binder<'_> {
             built_in.push((0, vec![SqlType::AnyElement]));
         }
         built_in.extend(json_record_signature(&name.name, &types).map(|signature| (0, signature)));
+        // Applications define their own `random(int, int)` where PostgreSQL lacks it.
+        built_in.retain(|(oid, _)| !function::is_later_addition(*oid));
         for (oid, signature) in built_in {
             let mut installed = self.context.catalog.extensions().iter();
             let extension = installed.find(|def| Some(def.extension) == Extension::of_oid(oid));

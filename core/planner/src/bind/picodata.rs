@@ -40,7 +40,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::dml::without_position;
 use super::expr::row_values::column_ref;
-use super::scope::{Scope, ScopeTable, ambiguous};
+use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous};
 use super::{Binder, BoundCall, BoundStatement, ExprBinder};
 
 const BUCKET_ID: &str = "bucket_id";
@@ -98,18 +98,28 @@ impl Binder<'_> {
         value
     }
 
-    /// Binds `name` as a column of the row that `ON CONFLICT DO UPDATE` changes. Returns `None` in
-    /// any other clause, or if a variable has the same name.
+    /// Binds `name` as a column of the row that `ON CONFLICT DO UPDATE` changes. Returns `None`
+    /// outside that clause and its subqueries, or if a variable has the same name.
     fn existing_row_column(
         &mut self,
         name: &Ident,
         at: &mut ExprBinder<'_>,
     ) -> Option<SqlResult<Expr>> {
-        if at.clause != "ON CONFLICT" || self.variables.names.contains(&name.value) {
+        if self.variables.names.contains(&name.value) {
             return None;
         }
-        let table = Ident::new(at.scope.tables.first()?.name.as_str());
-        Some(self.column(&[table, name.clone()], at))
+        let has_name = |scope: &Scope| scope.column(&name.value) != ColumnLookup::NotFound;
+        let bind = |binder: &mut Self, at: &mut ExprBinder<'_>| {
+            let table =
+                Ident::new(at.scope.tables.first().filter(|_| has_name(at.scope))?.name.as_str());
+            Some(binder.column(&[table, name.clone()], at))
+        };
+        if has_name(at.scope) {
+            return if at.clause == "ON CONFLICT" { bind(self, at) } else { None };
+        }
+        let scope = &self.outer.iter().rfind(|outer| has_name(&outer.scope))?.scope;
+        let is_action = matches!(&scope.tables[..], [_, new] if new.name == "excluded");
+        if is_action { self.outer_system_column(bind) } else { None }
     }
 
     /// Binds a column that no table of the scope of `at` declares. `table` is its qualifier.

@@ -140,6 +140,9 @@ impl Binder<'_> {
                 "buffers" | "verbose" | "timing" | "settings" | "wal" => {
                     option_is_on(option)?;
                 }
+                name @ ("generic_plan" | "memory" | "serialize") => {
+                    return Err(SqlError::unsupported(format_args!("EXPLAIN option \"{name}\"")));
+                }
                 other => {
                     let message = format!("unrecognized EXPLAIN option \"{other}\"");
                     return Err(self.error_at(SqlState::SyntaxError, message, option.name.span));

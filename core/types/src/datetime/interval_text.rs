@@ -130,6 +130,9 @@ pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlRes
         read => read,
     };
     let sum = read.map_err(|error| {
+        if text.trim().trim_start_matches(['+', '-']).eq_ignore_ascii_case("infinity") {
+            return basalt_base::SqlError::unsupported("an infinite interval");
+        }
         let error = if error == DateTimeParseError::FieldOverflow { OVERFLOW } else { error };
         error.into_sql_error(text, "interval")
     })?;

@@ -388,6 +388,9 @@ impl CopyOptionSet {
                 };
                 self.encoding = Some(encoding.name().to_owned());
             }
+            "default" | "log_verbosity" | "on_error" | "reject_limit" => {
+                return Err((SqlError::unsupported(format_args!("COPY option \"{name}\"")), true));
+            }
             _ => return Err((syntax(format!("option \"{name}\" not recognized")), true)),
         }
         Ok(())

@@ -59,13 +59,11 @@ pub(super) fn shifted(value: Expr, distance: usize) -> Expr {
     basalt_catalog::ddl::remap_columns(value, |at| at + distance)
 }
 
-/// Binds `call` if it is `merge_action()` in the `RETURNING` list of a `MERGE`.
-pub(in crate::bind) fn merge_action(call: &ast::Function, at: &mut ExprBinder<'_>) -> Option<Expr> {
+/// Returns the column that holds the result of `merge_action()`, if the scope of `at` has one.
+fn action_column(at: &mut ExprBinder<'_>) -> Option<Expr> {
     let last = at.scope.columns.len().checked_sub(1)?;
-    let is_action = call.name.is_plain(MERGE_ACTION)
-        && call.args.exprs.is_empty()
-        && at.scope.columns[last].name == MERGE_ACTION
-        && at.scope.table_at(last).is_none();
+    let is_action =
+        at.scope.columns[last].name == MERGE_ACTION && at.scope.table_at(last).is_none();
     is_action.then(|| column_ref(at, last, Span::EMPTY))
 }
 
@@ -92,6 +90,20 @@ fn mentions(items: &[SelectItem], name: &str) -> bool {
 }
 
 impl Binder<'_> {
+    /// Binds `call` if it is `merge_action()` in the `RETURNING` list of a `MERGE`, or in one of
+    /// its subqueries.
+    pub(in crate::bind) fn merge_action(
+        &mut self,
+        call: &ast::Function,
+        at: &mut ExprBinder<'_>,
+    ) -> Option<Expr> {
+        if !call.name.is_plain(MERGE_ACTION) || !call.args.exprs.is_empty() {
+            return None;
+        }
+        action_column(at)
+            .or_else(|| self.outer_system_column(|_, at| action_column(at).map(Ok))?.ok())
+    }
+
     /// Adds to `row` a copy of its target called `name`, which is `old` or `new`, if `items` need
     /// it. `value` derives each column of the copy from that of the target. Returns whether it was
     /// added.

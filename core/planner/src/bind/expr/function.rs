@@ -19,7 +19,6 @@ use super::row_values::row_fields;
 use super::sequence::FUNCTIONS;
 use super::set_returning;
 use super::subquery::PendingMark;
-use crate::bind::dml::returning::merge_action;
 use crate::bind::query::row_functions::is_json_record_function;
 use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, MARK_COLUMN, type_names};
 
@@ -200,7 +199,12 @@ impl Binder<'_> {
         if let Some(value) = self.sql_defined_call(name, arguments, at)? {
             return Ok(value);
         }
-        if let Some(value) = self.plain_json_call(call, at)?.or_else(|| merge_action(call, at)) {
+        if let Some(value) = self.plain_json_call(call, at)? {
+            return Ok(value);
+        }
+        if let Some(value) =
+            self.merge_action(call, at).or_else(|| self.age_of_missing_xmin(call, at))
+        {
             return Ok(value);
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
@@ -417,6 +421,11 @@ impl Binder<'_> {
                 let text =
                     self.with_user_cast(args.remove(0), SqlType::Text, CastContext::Explicit)?;
                 self.exprs.call(name, vec![text])
+            }
+            ("array_sort", 1..=3) => self.array_sort(args),
+            ("pg_input_is_valid", 2) => self.input_is_valid(args),
+            ("random", 2) if args.iter().any(|bound| bound.ty() == SqlType::Numeric) => {
+                Err(SqlError::unsupported("function random(numeric, numeric)"))
             }
             ("current_timestamp", 0) => self.exprs.call(name, args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {

@@ -22,6 +22,7 @@ pub(super) mod sql_function;
 pub(super) mod sql_json;
 pub(super) mod subquery;
 pub(super) mod system_columns;
+mod typed_calls;
 pub(super) mod user_aggregate;
 pub(super) mod user_call;
 mod user_comparison;

@@ -352,10 +352,10 @@ impl Binder<'_> {
             let exists = self.exprs.call(name, args)?;
             return self.constructed(exists, false, returning.as_ref());
         }
-        let (ty, typmod) = match returning {
-            Some(name) => self.resolve_type(name).map(|of| (of.ty, of.typmod))?,
-            None if *function == JsonFunction::Value => (SqlType::Text, -1),
-            None => (SqlType::Jsonb, -1),
+        let (ty, typmod, domain) = match returning {
+            Some(name) => self.resolve_type(name).map(|of| (of.ty, of.typmod, of.domain))?,
+            None if *function == JsonFunction::Value => (SqlType::Text, -1, None),
+            None => (SqlType::Jsonb, -1, None),
         };
         if ty == SqlType::Bytea || ty.is_oid_alias() {
             let feature = format!("returning {} from an SQL/JSON query function", ty.sql_name());
@@ -375,7 +375,17 @@ impl Binder<'_> {
             let value = self.exprs.coerce(value, ty, typmod, CastContext::Assignment)?;
             args.push(self.converted(value, SqlType::Text)?);
         }
-        let text = self.exprs.json_query(args, ty, typmod, has_datetimes)?;
+        let otherwise = args.last().cloned().map(Box::new);
+        let mut text = self.exprs.json_query(args, ty, typmod, has_datetimes)?;
+        // `ON ERROR` also applies to a value that violates the domain.
+        if let Some(domain) = domain.filter(|domain| domain.has_constraints())
+            && *on_error != Some(JsonBehavior::Error)
+        {
+            let value = self.exprs.coerce(text.clone(), ty, typmod, CastContext::Explicit)?;
+            let when = self.satisfies_domain(&value, &domain)?;
+            let arms = vec![basalt_expr::CaseArm { when, then: text }];
+            text = Expr::Case { operand: None, arms, otherwise, ty: SqlType::Text };
+        }
         match returning {
             Some(name) => self.cast(text, name),
             None => self.converted(text, ty),

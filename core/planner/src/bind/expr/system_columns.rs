@@ -7,9 +7,13 @@
 //! | `xmax` | only in `INSERT … RETURNING`: 0 for an inserted row, and 1 for an updated one |
 //! | `xmin` | [stored](ColumnDef::ROW_VERSION) in a table with `row_versions`, and 1 in the system catalogs |
 
-use basalt_ast::{Ident, Span};
+use std::sync::Arc;
+
+use basalt_ast::{self as ast, Ident, Span};
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
+use basalt_expr::function::{Body, Function, Volatility};
+use basalt_expr::{CaseArm, CompareOp, Entry, Expr, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
 use basalt_types::schema::{ColumnDef, TableDef};
 use basalt_types::stored_tree::{Dependency, StoredTree};
@@ -49,6 +53,39 @@ pub(super) fn system_column(name: &str) -> SqlError {
 }
 
 impl Binder<'_> {
+    /// Binds `call` if it is `age(xmin)` of a table without `row_versions`. The result fails only
+    /// when it is computed for a row, because migrations also run such a query on empty tables.
+    pub(super) fn age_of_missing_xmin(
+        &mut self,
+        call: &ast::Function,
+        at: &mut ExprBinder<'_>,
+    ) -> Option<Expr> {
+        let [column] = &call.args.exprs[..] else { return None };
+        let name = match column {
+            ast::Expr::Identifier(name) => name,
+            ast::Expr::CompoundIdentifier(parts) => parts.last()?,
+            _ => return None,
+        };
+        let is_stored = self.resolution.is_some() || self.is_printed;
+        if call.name.name != "age" || name.value != "xmin" || is_stored {
+            return None;
+        }
+        self.expr(column, at).err().filter(|error| error.state == SqlState::FeatureNotSupported)?;
+        // A volatile call stays on the coordinator, so the function needs no OID.
+        let function = Function {
+            oid: 0,
+            name: "age".into(),
+            args: Vec::new().into(),
+            result: SqlType::Int4,
+            strict: false,
+            variadic: false,
+            volatility: Volatility::Volatile,
+            body: Body::Native(|_, _| Err(system_column("xmin"))),
+            format: FormatVersion::BASE,
+        };
+        Some(Expr::Call { function: Entry::Made(Arc::new(function)), args: Vec::new() })
+    }
+
     /// Binds `ident` as a system column of the only table in scope that has it. Returns `None` if
     /// there is no such table.
     pub(super) fn unqualified_system_column(

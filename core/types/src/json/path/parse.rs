@@ -10,6 +10,12 @@ use crate::json::Json;
 /// recurses once for each.
 const NODES_MAX: usize = 300;
 const DEPTH_MAX: usize = 50;
+/// The item methods of PostgreSQL 17, which are not implemented.
+#[rustfmt::skip]
+const LATER_METHODS: [&str; 11] = [
+    "bigint", "boolean", "date", "decimal", "integer", "number", "string", "time", "time_tz",
+    "timestamp", "timestamp_tz",
+];
 
 /// Parses a path. Errors: 42601 for invalid syntax, 22P02 for empty input, 0A000 for an unsupported
 /// feature, 54001 for a path that is too long or too deeply nested.
@@ -594,6 +600,9 @@ impl<'t> Parser<'t> {
         let matches = |name: &str| name.eq_ignore_ascii_case(&key);
         if matches("datetime") {
             return self.datetime_template().map(|template| Some(Step::DateTime(template)));
+        }
+        if let Some(name) = LATER_METHODS.into_iter().find(|name| matches(name)) {
+            return Err(SqlError::unsupported(format_args!("jsonpath item method .{name}()")));
         }
         let method = Method::NAMES.iter().find(|(_, name)| matches(name));
         let Some((method, _)) = method else { return Err(self.unexpected()) };
