@@ -1,8 +1,8 @@
 //! Introspection for the host and `basalt status`: metrics, health and cluster status.
 //!
 //! Only the ring leader receives reports from all instances, so cluster descriptions are requested
-//! from it. If it does not respond, this instance falls back to its local view of its own Raft
-//! groups.
+//! from it. If it does not respond, this instance describes its own Raft groups, and asks all
+//! other instances whether they are running and lead their replica sets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,9 +10,12 @@ use std::time::Duration;
 use basalt_base::{CatalogVersion, GroupId, LogIndex};
 use basalt_cluster::activity::Activity;
 use basalt_cluster::admin::metrics::{FeedMetrics, GroupMetrics, Metrics, TableMetrics, render};
-use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text, table_label};
+use basalt_cluster::admin::{
+    ClusterView, activity_json, add_survey, cluster_json, status_text, table_label,
+};
 use basalt_cluster::governor::{HomeSpread, ObservedGroup};
 use basalt_consensus::group::Group;
+use basalt_parser::normalize;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
 use crate::membership::state::discovery::unreachable_leader;
@@ -46,7 +49,8 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
             activity::collect(&instance, Some(activity::SMALL_REPORT_STATEMENTS)).await;
         let state = instance.borrow();
         if let Some(ring) = &state.replicas.ring {
-            let json = activity_json(&activity, &ring.state, state.env.now.wall.since_2000());
+            let now = state.env.now.wall.since_2000();
+            let json = activity_json(&activity, &ring.state, now, normalize);
             body.pop();
             body.push_str(&format!(",\"activity\":{json}}}"));
         }
@@ -79,25 +83,10 @@ pub async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -
 
 /// Returns this instance's description of the cluster.
 pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -> String {
-    // Only these objects have status alerts for which every instance must be asked.
-    let needs_activity = instance.borrow().replicas.ring.as_ref().is_some_and(|ring| {
-        let catalog = &ring.state.catalog;
-        catalog.databases.subscriptions().next().is_some()
-            || catalog
-                .databases
-                .stored_tables()
-                .any(|table| table.is_cold() || table.constraints.expiry.is_some())
-    });
-    let has_blocked_move = {
-        let state = instance.borrow();
-        let facts = state.current_governor().map(|of| of.instance_facts(state.env.now.mono));
-        facts.iter().flatten().any(|(_, facts)| facts.health.blocked_move_seconds > 0)
-    };
+    let has_reports = instance.borrow().current_governor().is_some();
     let activity = match page {
-        DescribeFormat::Status if needs_activity || has_blocked_move => {
-            activity::collect_from_all(instance).await.0
-        }
-        _ => Activity::default(),
+        DescribeFormat::Cluster if has_reports => Activity::default(),
+        _ => activity::collect_from_all(instance).await.0,
     };
     instance.borrow().render_description(page, &activity)
 }
@@ -152,10 +141,10 @@ impl State {
 
     /// Renders a description of the cluster from this instance's local state and `activity`.
     pub fn render_description(&self, page: DescribeFormat, activity: &Activity) -> String {
-        match page {
-            DescribeFormat::Status => self.with_view(|view| status_text(view, activity)),
-            DescribeFormat::Cluster => self.with_view(cluster_json),
-        }
+        self.with_surveyed_view(activity, |view| match page {
+            DescribeFormat::Status => status_text(view, activity, normalize),
+            DescribeFormat::Cluster => cluster_json(view),
+        })
     }
 
     /// Returns whether this instance is ready for clients: it is running, has caught up with the
@@ -219,6 +208,16 @@ impl State {
     /// Applies `render` to this instance's view of the cluster. Returns the default value if the
     /// instance has not joined one.
     pub fn with_view<T: Default>(&self, render: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        self.with_surveyed_view(&basalt_cluster::activity::EMPTY, render)
+    }
+
+    /// Like [`State::with_view`]. Unless this instance leads the ring, the live status of the others
+    /// comes from `activity`, if that has been collected.
+    fn with_surveyed_view<T: Default>(
+        &self,
+        activity: &Activity,
+        render: impl FnOnce(&ClusterView<'_>) -> T,
+    ) -> T {
         let Some(ring) = &self.replicas.ring else { return T::default() };
         let mut instances = BTreeMap::new();
         let ring_facts = local_group_facts(&ring.group, ring.state.catalog.schema_version);
@@ -232,6 +231,8 @@ impl State {
                 instances.entry(id).and_modify(|facts| facts.has_duplicate = true);
             }
             groups.extend(governor.group_facts());
+        } else if activity.has_report_of(self.env.instance_id()) {
+            add_survey(&ring.state, activity, &mut instances, &mut groups);
         }
         render(&ClusterView {
             ring: &ring.state,

@@ -8,6 +8,9 @@ pub const BOUNDS_US: [u64; 19] = [
     500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000,
 ];
 
+/// The [percentile](Histogram::percentile_us) that stands for any duration above the last bound.
+pub const OVERFLOW_US: u64 = BOUNDS_US[BOUNDS_US.len() - 1] + 1;
+
 /// A histogram of durations. A duration equal to a bound is counted in that bound's bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
@@ -42,7 +45,7 @@ impl Histogram {
     }
 
     /// Returns the upper bound, in microseconds, of the bucket that contains the given percentile.
-    /// The result is capped at the last bound, and is 0 for an empty histogram.
+    /// The result is [`OVERFLOW_US`] if that exceeds the last bound, and 0 for an empty histogram.
     pub fn percentile_us(&self, percent: u64) -> u64 {
         let rank = (self.count * percent).div_ceil(100);
         let cumulative = self.buckets.iter().scan(0, |cumulative, count| {
@@ -51,7 +54,7 @@ impl Histogram {
         });
         let mut bounds = BOUNDS_US.iter().zip(cumulative);
         let found = bounds.find(|(_, cumulative)| *cumulative >= rank).map(|(bound, _)| *bound);
-        if self.count == 0 { 0 } else { found.unwrap_or(BOUNDS_US[BOUNDS_US.len() - 1]) }
+        if self.count == 0 { 0 } else { found.unwrap_or(OVERFLOW_US) }
     }
 
     /// Returns the mean in microseconds, or 0 for an empty histogram.
@@ -75,7 +78,7 @@ mod tests {
         assert_eq!((histogram.count, histogram.sum_us), (5, 20_000_022));
         assert_eq!(
             [40, 41, 80, 99].map(|p| histogram.percentile_us(p)),
-            [10, 20, 10_000_000, 10_000_000]
+            [10, 20, 10_000_000, OVERFLOW_US]
         );
         let before = histogram.clone();
         histogram.observe(Duration::from_micros(300));

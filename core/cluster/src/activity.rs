@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     DatabaseId, GroupId, IndexId, InstanceId, TableId, TransactionId, UserId, wire_struct,
     wire_tags,
@@ -62,6 +63,9 @@ pub struct Activity {
     pub rewrites: Vec<RewriteProgress>,
     /// The history of the tables of which the reporting leaders have a share.
     pub history: BTreeMap<TableId, TableHistory>,
+    /// The reporting instances that lead a replica set. It is empty before
+    /// [`Activity::LEADERS_FORMAT`].
+    pub leaders: BTreeMap<GroupId, InstanceId>,
 }
 
 /// A prepared transaction whose outcome is overdue. The rows that it writes cannot be used.
@@ -245,6 +249,7 @@ pub static EMPTY: Activity = Activity {
     expiry: ExpiryActivity::EMPTY,
     rewrites: Vec::new(),
     history: BTreeMap::new(),
+    leaders: BTreeMap::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -441,6 +446,8 @@ wire_struct!(Activity {
     rewrites,
     #[since(5)]
     history,
+    #[since(5)]
+    leaders,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -518,6 +525,14 @@ wire_struct!(RequestedRowLock { transaction, table, blockers });
 wire_struct!(LockHolder { transaction, tables });
 
 impl Activity {
+    /// The first format in which reports name the leaders of replica sets.
+    pub const LEADERS_FORMAT: FormatVersion = FormatVersion(5);
+
+    /// Returns whether the report of the instance `id` is among the merged ones.
+    pub fn has_report_of(&self, id: InstanceId) -> bool {
+        self.routing.contains_key(&id)
+    }
+
     /// Merges another instance's report into this one.
     pub fn merge(&mut self, other: Activity) {
         self.backends.extend(other.backends);
@@ -543,6 +558,7 @@ impl Activity {
         for (table, history) in other.history {
             self.history.entry(table).and_modify(|known| known.add(history)).or_insert(history);
         }
+        self.leaders.extend(other.leaders);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;

@@ -145,7 +145,10 @@ impl State {
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
         let advisory_table =
             self.replicas.ring_leader_term().and_then(|term| self.advisory.table.get(term));
+        let has_leaders = self.replicas.cluster_format() >= Activity::LEADERS_FORMAT;
+        let leader = led.filter(|_| has_leaders).map(|of| (of.group.id(), self.env.instance_id()));
         Activity {
+            leaders: leader.into_iter().collect(),
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
             scans: self
                 .replicas

@@ -133,7 +133,7 @@ fn explain_and_the_cluster_page_show_the_placement() {
     );
     let page = world.state(0, |state| {
         let ring = &state.replicas.ring.as_ref().unwrap().state;
-        basalt_cluster::admin::activity_json(&Default::default(), ring, 0)
+        basalt_cluster::admin::activity_json(&Default::default(), ring, 0, str::to_owned)
     });
     for (table, placement) in [
         ("near", "home on default_1"),

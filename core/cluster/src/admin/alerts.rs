@@ -2,14 +2,16 @@
 //! severity.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use basalt_base::GroupId;
 use basalt_catalog::catalog::Catalog;
 use basalt_types::schema::TableRef;
 use serde_json::{Value, json};
 
+use super::session_alerts::{Normalizer, session_alerts};
 use super::{ClusterView, GroupRole};
-use crate::activity::{Activity, BackendState};
+use crate::activity::Activity;
 use crate::expiry_activity::ExpiryPhase;
 use crate::governor::{CLOCK_TOLERANCE_US, HomeSpread, SPREAD_PERCENT, home_spreads};
 use crate::health::{InDoubtSummary, InstanceHealth, Machine};
@@ -23,12 +25,8 @@ const MEMORY_PERCENT_MAX: u64 = 85;
 const MEMORY_PERCENT_HIGH: u64 = 75;
 /// The average number of buckets per replica set below which the data is divided too unevenly.
 const BUCKETS_PER_SET_MIN: usize = 30;
-/// Age in seconds at which a transaction or statement that blocks other sessions raises an alert.
-const BLOCKING_SECONDS_MAX: u64 = 10;
 /// The seconds after which a migration that waits for a transaction raises an alert.
 const BLOCKED_MOVE_SECONDS_MAX: u64 = 3;
-/// Age in seconds at which the open transaction of an idle session raises an alert.
-const IDLE_SECONDS_MAX: u64 = 600;
 /// The lag in seconds at which a replication slot that is being read raises an alert.
 const SLOT_LAG_SECONDS_MAX: u64 = 600;
 /// The age in seconds at which an in-doubt transaction raises an alert. A failover resolves it
@@ -269,20 +267,13 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         alerts.extend((buckets > 0).then(|| Alert::new(AlertSeverity::Outage, text)));
         return;
     }
-    let facts = view.groups.get(&set.id);
-    if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
-        let text = format!(
-            "replica set {name} has no leader: its {buckets} buckets are unavailable; \
-             see `basalt recover` if its data is lost"
-        );
-        alerts.push(Alert::new(AlertSeverity::Outage, text));
-    }
+    alerts.extend(leader_alert(view, set).filter(|_| buckets > 0));
     let factor = view.ring.tiers.get(&set.tier).map_or(0, |tier| tier.replication_factor);
     let members = || view.ring.members(set.id);
-    let online = members().filter(|instance| instance.is_online()).count();
+    let online = members().filter(|instance| view.is_up(instance)).count();
     if buckets > 0 && online < usize::from(factor) {
-        let voters = facts.map_or(members().count(), |facts| facts.voters.len());
-        let arbiters = view.witness(set.id).filter(|arbiter| arbiter.is_online());
+        let voters = view.voters(set.id).map_or(members().count(), BTreeSet::len);
+        let arbiters = view.witness(set.id).filter(|arbiter| view.is_up(arbiter));
         let is_bare_quorum = online + arbiters.iter().count() == voters / 2 + 1;
         let quorum_warning = if is_bare_quorum && factor > 1 && view.leader(set.id).is_some() {
             "; one more failure loses quorum"
@@ -328,6 +319,28 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
+}
+
+/// Returns the alert for a replica set that has no leader, or none that is known.
+fn leader_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
+    let (name, buckets) = (&set.name, view.ring.bucket_count(set.id));
+    if view.leader(set.id).is_some() {
+        return None;
+    }
+    if !view.is_leaderless(set.id) {
+        let text = format!("the state of replica set {name} is unknown: no leader has reported");
+        return Some(Alert::new(AlertSeverity::Risk, text));
+    }
+    // Without a ring leader, this instance may be the one that is cut off.
+    let scope = if view.is_leaderless(GroupId::RING) { " within reach" } else { "" };
+    let down = Vec::from_iter(view.ring.members(set.id).filter(|member| !view.is_up(member)));
+    let cause =
+        if down.is_empty() { String::new() } else { format!(" without {}", list_names(&down)) };
+    let text = format!(
+        "replica set {name} has no leader{scope}: its {buckets} buckets are unavailable{cause}; \
+         see `basalt recover` if its data is lost"
+    );
+    Some(Alert::new(AlertSeverity::Outage, text))
 }
 
 /// Returns the alert for a replica set that has several replicas in one process.
@@ -418,7 +431,7 @@ fn witness_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
             AlertSeverity::Risk,
             "has a member in the failure domain of its witness; the loss of that domain loses quorum",
         ),
-        false if !view.witness(set.id)?.is_online() => {
+        false if !view.is_up(view.witness(set.id)?) => {
             (AlertSeverity::Risk, "has an offline witness; one more failure loses quorum")
         }
         false => return None,
@@ -448,14 +461,16 @@ fn incomplete_replicaset_text(name: &str, missing: usize, present: &[&Instance])
 fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut Vec<Alert>) {
     let name = &instance.name;
     let facts = view.instances.get(&instance.id);
-    if !instance.is_online() {
+    if view.is_joining(instance) {
+        alerts.push(Alert::new(AlertSeverity::Notice, format!("instance {name} is joining")));
+    } else if !instance.is_online() {
         let text = format!("instance {name} is {}", instance.current.state.name());
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     } else if let Some(unreachable) = facts.filter(|facts| !facts.reachable) {
-        let text = format!(
-            "instance {name} has been unreachable for {} s",
-            unreachable.unchanged_for.as_secs()
-        );
+        let text = match unreachable.unchanged_for {
+            Duration::ZERO => format!("instance {name} does not respond"),
+            time => format!("instance {name} has been unreachable for {} s", time.as_secs()),
+        };
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
     if facts.is_some_and(|facts| facts.has_duplicate) {
@@ -570,26 +585,42 @@ fn add_health_alerts(
     }
 }
 
-/// Returns the alerts for sessions that block others or are idle in a transaction, most severe
-/// first. `now` is in microseconds since 2000-01-01 UTC.
-pub fn session_alerts(activity: &Activity, now: i64) -> Vec<Alert> {
-    let mut alerts = Vec::new();
-    for session in super::sessions_json::long_running(activity, now) {
-        let (pid, seconds, blocks) = (session.pid, session.seconds, session.blocked_sessions);
-        let is_idle = session.state != BackendState::Active;
-        if blocks > 0 && seconds >= BLOCKING_SECONDS_MAX {
-            let text = format!(
-                "session {pid} has run for {seconds} s and blocks {blocks} other session(s); SELECT \
-                 pg_terminate_backend({pid}) terminates it"
-            );
-            alerts.push(Alert::new(AlertSeverity::Risk, text));
-        } else if is_idle && seconds >= IDLE_SECONDS_MAX {
-            let text = format!("session {pid} has had a transaction open for {seconds} s");
-            alerts.push(Alert::new(AlertSeverity::Notice, text));
-        }
-    }
-    alerts.sort();
+/// Returns the alerts for the sessions and the background work in `activity`. `now` is in
+/// microseconds since 2000-01-01 UTC.
+pub fn activity_alerts(
+    activity: &Activity,
+    catalog: &Catalog,
+    now: i64,
+    normalize: Normalizer,
+) -> Vec<Alert> {
+    let mut alerts = session_alerts(activity, catalog, now, normalize);
+    alerts.extend(cold_storage_alerts(activity));
+    alerts.extend(expiry_alerts(activity, catalog));
+    alerts.extend(subscription_alerts(activity, catalog));
     alerts
+}
+
+/// Returns an alert if `activity` lacks the report of an instance that is otherwise healthy.
+pub fn missing_report_alert(view: &ClusterView<'_>, activity: &Activity) -> Option<Alert> {
+    let up = view.ring.instances.values().filter(|of| of.is_member() && view.is_up(of));
+    let silent = Vec::from_iter(up.filter(|instance| !activity.has_report_of(instance.id)));
+    let text = format!(
+        "the sessions and background work of {} are unknown, for lack of a timely answer",
+        list_names(&silent)
+    );
+    // Without any report, no instance has been asked.
+    (!silent.is_empty() && !activity.routing.is_empty())
+        .then(|| Alert::new(AlertSeverity::Notice, text))
+}
+
+/// Returns the names of the first few `instances`, and the number of the others.
+fn list_names(instances: &[&Instance]) -> String {
+    const NAMES_MAX: usize = 5;
+    let names = Vec::from_iter(instances.iter().take(NAMES_MAX).map(|of| of.name.as_str()));
+    match instances.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
 }
 
 /// Returns an alert for each sharded table in `catalog` whose rows, according to `activity`, are
@@ -610,7 +641,7 @@ pub fn skew_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
 }
 
 /// Returns an alert if any instance has damaged files of cold tables.
-pub fn cold_storage_alerts(activity: &Activity) -> Option<Alert> {
+fn cold_storage_alerts(activity: &Activity) -> Option<Alert> {
     let count = activity.cold.values().filter(|cold| cold.damaged_files > 0).count();
     let text = format!(
         "{count} instance(s) have damaged files of cold tables; see basalt_stat_cold_storage"
@@ -620,7 +651,7 @@ pub fn cold_storage_alerts(activity: &Activity) -> Option<Alert> {
 
 /// Returns an alert for each subscription that has stopped with an error. The error is not quoted,
 /// because it can contain rows.
-pub fn subscription_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
+fn subscription_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
     let workers = activity.replication.workers.iter().filter(|worker| worker.is_failing());
     let failing: BTreeSet<u32> = workers.map(|worker| worker.subscription).collect();
     let subscriptions = catalog.databases.subscriptions().filter(|def| failing.contains(&def.oid));
@@ -656,7 +687,7 @@ fn add_load_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
 
 /// Returns an alert for each table whose expired rows cannot be deleted, and for each pause. An
 /// error is not quoted, because it can contain rows.
-pub fn expiry_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
+fn expiry_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
     let (mut pauses, mut failing) = (BTreeSet::new(), BTreeSet::new());
     for progress in &activity.expiry.tables {
         match (progress.phase, &progress.last_error) {

@@ -18,7 +18,7 @@ const MOVES_MAX: usize = 20;
 pub fn cluster_json(view: &ClusterView<'_>) -> String {
     let ring = view.ring;
     let facts = view.groups.get(&GroupId::RING);
-    let online = ring.instances.values().filter(|i| i.is_online() && i.is_member()).count();
+    let online = ring.instances.values().filter(|i| view.is_up(i) && i.is_member()).count();
     let members = ring.instances.values().filter(|i| i.is_member()).count();
     json!({
         "name": ring.cluster.as_ref().map(|c| &c.name),
@@ -98,7 +98,7 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
         "is_degraded": view.is_degraded(set.id),
         "buckets": view.ring.bucket_count(set.id),
         "buckets_wanted": view.target_bucket_count(set),
-        "schema_version": view.groups.get(&set.id).map(|f| f.schema_version.0),
+        "schema_version": view.voters(set.id).and(view.groups.get(&set.id)).map(|f| f.schema_version.0),
         "instances": instances.map(|i| instance(view, i)).collect::<Vec<_>>(),
     })
 }
@@ -111,11 +111,12 @@ fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
         "current_state": i.current.state.name(),
         "target_state": i.target.state.name(),
         "target_state_reason": i.target_reason,
+        "is_joining": view.is_joining(i),
         "reachable": view.instances.get(&i.id).map(|f| f.reachable),
         "role": view.role(i.replicaset, i.id).map(super::GroupRole::name),
         "ring_role": view.role(GroupId::RING, i.id).map(super::GroupRole::name),
         "lag": view.lag(i.replicaset, i.id),
-        "memory": view.instances.get(&i.id).map(|f| memory(f.memory)),
+        "memory": view.instances.get(&i.id).filter(|f| f.memory.limit > 0).map(|f| memory(f.memory)),
         "failure_domain": *i.failure_domain.0,
         "version": i.version,
         "address": i.endpoints.peer,

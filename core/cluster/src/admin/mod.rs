@@ -7,11 +7,14 @@ mod alerts;
 mod cluster_json;
 pub mod metrics;
 mod protection;
+mod session_alerts;
 mod sessions_json;
 mod status;
+mod survey;
 mod text_table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
 
@@ -22,13 +25,18 @@ use crate::topology::{Instance, Replicaset, ReplicasetState};
 pub use alerts::{Alert, AlertSeverity, cluster_alerts};
 pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
+pub use session_alerts::Normalizer;
 pub use sessions_json::{activity_json, table_label};
 pub use status::status_text;
+pub use survey::add_survey;
 pub use text_table::escape;
 
+/// The time without a report after which a new instance no longer counts as joining.
+const JOIN_SILENCE_MAX: Duration = Duration::from_secs(5);
+
 /// The ring's replicated state, together with the live status of instances and Raft groups. The
-/// ring leader has all live status; other instances may have none. Missing values are shown as `-`
-/// or `null` and are never guessed.
+/// ring leader has all live status, and other instances have that of a [survey](add_survey). Missing
+/// values are shown as unknown, `-` or `null`, and are never guessed.
 #[derive(Clone, Copy)]
 pub struct ClusterView<'a> {
     pub ring: &'a RingState,
@@ -69,6 +77,8 @@ impl ClusterView<'_> {
             GroupRole::Voter
         } else if facts.learners.contains(&id) {
             GroupRole::Learner
+        } else if facts.voters.is_empty() {
+            return None;
         } else {
             GroupRole::NonMember
         })
@@ -82,10 +92,47 @@ impl ClusterView<'_> {
     }
 
     /// Returns the leader of a Raft group according to its live status. Without live status for the
-    /// group, returns the leader last recorded in the ring.
+    /// group, returns the leader last recorded in the ring, unless that can no longer lead.
     fn leader(&self, group: GroupId) -> Option<InstanceId> {
-        let recorded = || self.ring.replicasets.get(&group)?.current_master;
-        self.groups.get(&group).map_or_else(recorded, |facts| facts.leader)
+        if let Some(facts) = self.groups.get(&group) {
+            return facts.leader;
+        }
+        let recorded = self.ring.replicasets.get(&group)?.current_master?;
+        let is_up = self.is_up(self.ring.instances.get(&recorded)?);
+        (is_up && self.may_have_quorum(group)).then_some(recorded)
+    }
+
+    /// Returns whether a replica set is known to have no leader. If it has none in this view but the
+    /// result is false, its state is unknown.
+    fn is_leaderless(&self, set: GroupId) -> bool {
+        self.groups.get(&set).map_or_else(|| !self.may_have_quorum(set), |of| of.leader.is_none())
+    }
+
+    /// Returns whether most of the members that can vote in a replica set are up.
+    fn may_have_quorum(&self, set: GroupId) -> bool {
+        let members = self.ring.members(set).filter(|member| member.has_been_online());
+        let (up, down): (Vec<_>, Vec<_>) =
+            members.chain(self.witness(set)).partition(|voter| self.is_up(voter));
+        down.is_empty() || up.len() > down.len()
+    }
+
+    /// Returns whether `instance` is Online and not known to be unreachable. The ring alone cannot
+    /// tell, because it records no failure after it has lost its own quorum.
+    fn is_up(&self, instance: &Instance) -> bool {
+        instance.is_online() && self.instances.get(&instance.id).is_none_or(|facts| facts.reachable)
+    }
+
+    /// Returns whether `instance` is on its way to becoming Online for the first time.
+    fn is_joining(&self, instance: &Instance) -> bool {
+        let is_alive = |of: &ObservedInstance| of.reachable || of.unchanged_for < JOIN_SILENCE_MAX;
+        instance.is_member()
+            && !instance.has_been_online()
+            && self.instances.get(&instance.id).is_some_and(is_alive)
+    }
+
+    /// Returns the voters of a Raft group, or `None` if they are unknown.
+    fn voters(&self, group: GroupId) -> Option<&BTreeSet<InstanceId>> {
+        self.groups.get(&group).map(|facts| &facts.voters).filter(|voters| !voters.is_empty())
     }
 }
 
@@ -119,7 +166,7 @@ impl ClusterView<'_> {
 
     /// Returns the arbiter of a replica set, unless it is known not to vote there yet.
     fn witness(&self, set: GroupId) -> Option<&crate::topology::Instance> {
-        let voters = self.groups.get(&set).map(|facts| &facts.voters);
+        let voters = self.voters(set);
         let votes = |id: InstanceId| voters.is_none_or(|voters| voters.contains(&id.as_witness()));
         self.ring.arbiter_of(set).filter(|arbiter| votes(arbiter.id))
     }

@@ -3,24 +3,24 @@
 //! The output omits client addresses and the texts of running queries. Statements appear only in
 //! their normalized form, which has no constants.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use basalt_base::{DatabaseId, TableId};
+use basalt_base::{DatabaseId, GroupId, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_types::schema::{Distribution, RelationKind, TableDef};
 use basalt_types::text_format::truncate_utf8;
 use serde_json::{Value, json};
 
-use super::alerts::{
-    Alert, cold_storage_alerts, expiry_alerts, session_alerts, skew_alerts, subscription_alerts,
-};
+use super::alerts::{Alert, activity_alerts, skew_alerts};
+use super::session_alerts::{Normalizer, busy_seconds, queues};
 use crate::RingState;
-use crate::activity::{Activity, Backend, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
+use crate::activity::{Activity, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
 
 /// Age in seconds at which a session's transaction or statement counts as long-running.
 const LONG_RUNNING_SECONDS: u64 = 5;
-/// The maximum number of long-running sessions reported. The oldest are kept.
+/// The maximum number of long-running sessions reported.
 const LONG_RUNNING_MAX: usize = 20;
 /// The maximum number of top statements, of lock waits and of hot buckets reported.
 const TOP_MAX: usize = 10;
@@ -35,48 +35,41 @@ pub struct LongRunningSession {
     pub pid: i32,
     pub state: BackendState,
     pub seconds: u64,
-    /// The number of sessions that wait for a lock held by this session.
+    /// The number of sessions in the queue that this session heads.
     pub blocked_sessions: usize,
 }
 
-/// Returns up to [`LONG_RUNNING_MAX`] long-running sessions, oldest first. `now` is in microseconds
-/// since 2000-01-01 UTC.
-pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
-    let blocking = activity.blocking_pids();
-    let started_at = |backend: &Backend| match backend.state {
-        BackendState::Active => backend.transaction_started.or(backend.query_started),
-        _ => backend.transaction_started,
-    };
-    let mut sessions: Vec<_> = activity
-        .backends
-        .iter()
-        .filter_map(|backend| {
-            let seconds =
-                now.saturating_sub(started_at(backend)?).max(0).unsigned_abs() / 1_000_000;
-            let blocked_sessions =
-                blocking.values().filter(|pids| pids.contains(&backend.pid)).count();
-            let (pid, state) = (backend.pid, backend.state);
-            (seconds >= LONG_RUNNING_SECONDS).then_some(LongRunningSession {
-                pid,
-                state,
-                seconds,
-                blocked_sessions,
-            })
+/// Returns up to [`LONG_RUNNING_MAX`] long-running sessions: those that block the most others, and
+/// then the oldest. `now` is in microseconds since 2000-01-01 UTC.
+fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
+    let queues = queues(activity);
+    let sessions = activity.backends.iter().filter_map(|backend| {
+        let seconds = busy_seconds(backend, now).filter(|age| *age >= LONG_RUNNING_SECONDS)?;
+        let blocked_sessions = queues.get(&backend.pid).map_or(0, BTreeSet::len);
+        Some(LongRunningSession {
+            pid: backend.pid,
+            state: backend.state,
+            seconds,
+            blocked_sessions,
         })
-        .collect();
-    sessions.sort_by_key(|session| (std::cmp::Reverse(session.seconds), session.pid));
+    });
+    let mut sessions: Vec<_> = sessions.collect();
+    sessions.sort_by_key(|of| (Reverse(of.blocked_sessions), Reverse(of.seconds), of.pid));
     sessions.truncate(LONG_RUNNING_MAX);
     sessions
 }
 
 /// Renders session counts, alerts, long-running sessions, load, cold storage, top statements, lock
 /// waits, hot buckets and tables as one JSON object. `now` is in microseconds since 2000-01-01 UTC.
-pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String {
+pub fn activity_json(
+    activity: &Activity,
+    ring: &RingState,
+    now: i64,
+    normalize: Normalizer,
+) -> String {
     let catalog = &ring.catalog;
-    let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
-    alerts.extend(cold_storage_alerts(activity));
-    alerts.extend(expiry_alerts(activity, catalog));
-    alerts.extend(subscription_alerts(activity, catalog));
+    let mut alerts = activity_alerts(activity, catalog, now, normalize);
+    alerts.extend(skew_alerts(activity, catalog));
     let cold = activity.cold.iter().map(|(id, cold)| (id.0.to_string(), cold_storage(cold)));
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();
     let loads = activity.loads.iter().map(|(id, loads)| (id.0.to_string(), load(loads)));
@@ -116,15 +109,43 @@ fn largest_tables(activity: &Activity, ring: &RingState) -> Vec<Value> {
         // Every replica set reports its copy of a global table, as one bucket.
         if table.is_global() { usage.largest_bucket_rows } else { usage.rows }
     };
-    tables.sort_by_key(|table| std::cmp::Reverse(rows(table)));
+    tables.sort_by_key(|table| Reverse(rows(table)));
     let tables = tables.into_iter().take(TABLES_MAX).map(|table| {
         json!({
             "table": table_label(catalog, table.id),
             "placement": placement(table, ring),
-            "rows": rows(table),
+            "rows": has_all_rows(activity, ring, table).then(|| rows(table)),
         })
     });
     tables.collect()
+}
+
+/// Returns whether `activity` counts each row of `table` once. That takes the report of every
+/// owner's leader, and no migration, during which two replica sets have the same rows.
+fn has_all_rows(activity: &Activity, ring: &RingState, table: &TableDef) -> bool {
+    let has_report = |set: GroupId| {
+        if ring.format() >= Activity::LEADERS_FORMAT {
+            return activity.leaders.contains_key(&set);
+        }
+        let recorded = ring.replicasets.get(&set).and_then(|set| set.current_master);
+        recorded.is_some_and(|leader| activity.has_report_of(leader))
+    };
+    if table.is_global() {
+        return ring.buckets.ranges().iter().any(|range| has_report(range.owner));
+    }
+    ring.buckets.ranges_within(table.buckets()).all(|range| {
+        has_report(range.owner)
+            && ring.migration_destinations_of(range.owner).iter().copied().all(has_report)
+            && !activity.migrations.iter().any(|migration| {
+                migration.source == range.owner || migration.destination == Some(range.owner)
+            })
+    })
+}
+
+/// Returns `text`, or its first `bytes_max` bytes and an ellipsis.
+pub(super) fn shorten(text: &str, bytes_max: usize) -> String {
+    let start = truncate_utf8(text, bytes_max);
+    if start.len() < text.len() { format!("{start}…") } else { text.to_owned() }
 }
 
 fn placement(table: &TableDef, ring: &RingState) -> String {
@@ -148,7 +169,7 @@ fn top_statements(activity: &Activity, catalog: &Catalog) -> Vec<Value> {
         json!({
             // A JavaScript number cannot hold every 64-bit integer.
             "query_id": key.query_id.to_string(),
-            "query": truncate_utf8(&statement.text, TEXT_BYTES_MAX),
+            "query": shorten(&statement.text, TEXT_BYTES_MAX),
             "user": catalog.users.get(key.user).map(|user| &user.name),
             "database": catalog.databases.get(key.database).map(|def| &def.name),
             "calls": statement.totals.calls,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::memory::MemoryUse;
 
-use super::ClusterView;
 use super::alerts::{self, Alert};
 use super::protection;
 use super::text_table::{Table, escape};
+use super::{ClusterView, Normalizer};
 use crate::activity::Activity;
 use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
 
@@ -19,30 +19,30 @@ const ROWS_MAX: usize = 20;
 
 /// Renders the report: summary, alerts, tiers, replica sets and instances. The tiers are omitted
 /// for a small cluster with only one. The text ends with a newline. `activity` provides the alerts
-/// about cold storage and subscriptions.
-pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
+/// about sessions and background work.
+pub fn status_text(view: &ClusterView<'_>, activity: &Activity, normalize: Normalizer) -> String {
     let Some(cluster) = &view.ring.cluster else {
         return "no cluster yet\n".into();
     };
     let instances = view.ring.instances.values().filter(|i| i.is_member());
-    let online = instances.clone().filter(|i| i.is_online()).count();
+    let online = instances.clone().filter(|i| view.is_up(i)).count();
     let total = instances.count();
     let mut out = format!("cluster      {} ({})\n", escape(&cluster.name), cluster.uuid);
     let mut line =
         |label: &str, text: String| out.push_str(&format!("{label:<12} {}\n", escape(&text)));
     line("version", versions(view));
-    let has_leader = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
-    let when = if has_leader { "" } else { " as of the last ring leader" };
-    line("instances", format!("{online} of {total} online{when}"));
+    let is_surveyed = view.is_leaderless(GroupId::RING);
+    let scope = if is_surveyed { " and within reach" } else { "" };
+    line("instances", format!("{online} of {total} online{scope}"));
     line("ring", ring(view));
     line("schema", schema(view));
     line("copies", protection::describe_copies(view));
     line("backup", protection::describe_backup(view));
     let mut alerts = alerts::cluster_alerts(view);
     alerts.extend(alerts::blocked_move_alerts(view, activity));
-    alerts.extend(alerts::cold_storage_alerts(activity));
-    alerts.extend(alerts::expiry_alerts(activity, &view.ring.catalog));
-    alerts.extend(alerts::subscription_alerts(activity, &view.ring.catalog));
+    let (catalog, now) = (&view.ring.catalog, view.now.since_2000());
+    alerts.extend(alerts::activity_alerts(activity, catalog, now, normalize));
+    alerts.extend(alerts::missing_report_alert(view, activity));
     alerts.sort();
     let is_large = total > LISTED_INSTANCES_MAX;
     let mut sections = vec![out, alerts_section(&alerts)];
@@ -127,7 +127,7 @@ fn tier_table(view: &ClusterView<'_>) -> String {
             by_dc.insert("", Vec::new());
         }
         for (dc, instances) in by_dc {
-            let online = instances.iter().filter(|i| i.is_online()).count();
+            let online = instances.iter().filter(|i| view.is_up(i)).count();
             let leaders = instances.iter().filter(|i| view.leader(i.replicaset) == Some(i.id));
             table.row(vec![
                 tier.name.clone(),
@@ -156,9 +156,14 @@ fn replicasets(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
             continue;
         };
         let (factor, leader) = (usize::from(tier.replication_factor), view.leader(set.id));
-        let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
-        let state = if view.is_degraded(set.id) { "degraded" } else { set.display_state() };
-        let is_healthy = state == "ready" && online == factor && leader.is_some();
+        let online = view.ring.members(set.id).filter(|i| view.is_up(i)).count();
+        let state = match set.display_state() {
+            _ if view.is_degraded(set.id) => "degraded",
+            "ready" | "leaving" if view.is_leaderless(set.id) => "unavailable",
+            "ready" if leader.is_none() => "unknown",
+            state => state,
+        };
+        let is_healthy = state == "ready" && online == factor;
         if is_large && (is_healthy || rows == ROWS_MAX) {
             continue;
         }
@@ -191,8 +196,7 @@ fn instance_table(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
         "ADDRESS",
         "UUID",
     ]);
-    let is_reachable = |i: &Instance| view.instances.get(&i.id).is_none_or(|own| own.reachable);
-    let is_healthy = |i: &Instance| i.is_online() && is_reachable(i) && !view.is_draining(i);
+    let is_healthy = |i: &Instance| view.is_up(i) && !view.is_draining(i);
     // An instance that is being expelled is listed until its Raft groups have removed it.
     let present =
         view.ring.instances.values().filter(|i| i.current.state != InstanceState::Expelled);
@@ -212,10 +216,14 @@ fn memory(used: MemoryUse) -> String {
 
 fn instance_row(view: &ClusterView<'_>, i: &Instance) -> Vec<String> {
     let (current, target) = (i.current.state.name(), i.target.state.name());
-    let state = if current != target {
+    let state = if view.is_joining(i) {
+        "Joining".to_owned()
+    } else if current != target {
         format!("{current}→{target}")
     } else if view.is_draining(i) {
         "Draining".to_owned()
+    } else if i.is_online() && !view.is_up(i) {
+        "Unreachable".to_owned()
     } else {
         current.to_owned()
     };

@@ -21,6 +21,10 @@ struct Sample {
     groups: BTreeMap<GroupId, ObservedGroup>,
 }
 
+fn normalize(statement: &str) -> String {
+    statement.replace("'secret'", "$1")
+}
+
 fn sample() -> Sample {
     let mut ring = cluster(3, "dc=a");
     for (k, dc) in [(2, "dc=b"), (3, "dc=c")] {
@@ -66,7 +70,7 @@ impl Sample {
 
 #[test]
 fn status_fits_on_a_screen() {
-    let text = status_text(&sample().view(), &Default::default());
+    let text = status_text(&sample().view(), &Default::default(), normalize);
     assert_eq!(text, include_str!("golden/status.txt"), "\n--- got ---\n{text}");
 }
 
@@ -80,7 +84,7 @@ fn status_shows_unknown_values_as_dashes() {
         groups: &groups,
         now: Default::default(),
     };
-    let text = status_text(&view, &Default::default());
+    let text = status_text(&view, &Default::default(), normalize);
     assert!(text.contains("default_1_1  Online   default_1    -     -     -"), "{text}");
     let empty = RingState::new();
     let view = ClusterView {
@@ -89,7 +93,7 @@ fn status_shows_unknown_values_as_dashes() {
         groups: &groups,
         now: Default::default(),
     };
-    assert_eq!(status_text(&view, &Default::default()), "no cluster yet\n");
+    assert_eq!(status_text(&view, &Default::default(), normalize), "no cluster yet\n");
     assert!(cluster_json(&view).contains("\"name\":null"));
 }
 
@@ -101,7 +105,7 @@ fn status_says_when_rows_have_one_copy_or_no_backup() {
         .unwrap();
     let mut assert_status = |change: fn(&mut RingState), lines: &str, has_alert: bool| {
         change(&mut sample.ring);
-        let text = status_text(&sample.view(), &Default::default());
+        let text = status_text(&sample.view(), &Default::default(), normalize);
         assert!(text.contains(lines), "{text}");
         assert_eq!(text.contains("rows have one copy and no backup"), has_alert, "{text}");
     };
@@ -113,13 +117,13 @@ fn status_says_when_rows_have_one_copy_or_no_backup() {
 #[test]
 fn status_escapes_control_characters_in_names() {
     let (mut sample, name) = (sample(), "a\n\u{1b}[2J\u{9b}\rb");
-    let lines = status_text(&sample.view(), &Default::default()).lines().count();
+    let lines = status_text(&sample.view(), &Default::default(), normalize).lines().count();
     sample.ring.cluster.as_mut().unwrap().name = name.into();
     sample.ring.replicasets.values_mut().for_each(|set| set.name = name.into());
     for instance in sample.ring.instances.values_mut() {
         (instance.name, instance.version) = (name.into(), name.into());
     }
-    let text = status_text(&sample.view(), &Default::default());
+    let text = status_text(&sample.view(), &Default::default(), normalize);
     assert!(text.contains(r"instance a\n\u{1b}[2J\u{9b}\rb is Offline"), "{text}");
     assert!(!text.contains(|c: char| c.is_control() && c != '\n'), "{text:?}");
     assert_eq!(text.lines().count(), lines);
@@ -167,10 +171,11 @@ fn alerts_are_sorted_by_severity_and_empty_when_healthy() {
             ("outage", "instance default_1_1 uses 89 % of its memory limit and rejects new rows"),
             (
                 "outage",
-                "replica set default_1 has no leader: its 3000 buckets are unavailable; \
-                 see `basalt recover` if its data is lost"
+                "replica set default_1 has no leader: its 3000 buckets are unavailable without \
+                 default_1_1; see `basalt recover` if its data is lost"
             ),
             ("risk", "instance default_1_1 has been unreachable for 1 s"),
+            ("risk", "replica set default_1 has 2 of 3 replicas online"),
         ]
     );
 }
@@ -224,19 +229,19 @@ fn incomplete_replica_set_alert_lists_used_failure_domains() {
 }
 
 #[test]
-fn blocking_session_is_reported_without_query_text() {
+fn blocking_session_is_reported_without_constants() {
     let transaction = |number| TransactionId { instance: InstanceId(1), number };
     let backend = Backend {
         database: basalt_base::DatabaseId::DEFAULT,
         pid: 10,
-        user: UserId(1),
-        application_name: "secret".into(),
+        user: UserId(99_999),
+        application_name: "psql".into(),
         client: None,
         started: 0,
         state: BackendState::IdleInTransaction,
         state_changed: 0,
         wait_event: None,
-        query: "secret".into(),
+        query: "select 'secret'".into(),
         query_started: Some(0),
         transaction: Some(transaction(1)),
         transaction_started: Some(0),
@@ -254,8 +259,8 @@ fn blocking_session_is_reported_without_query_text() {
         ..Activity::default()
     };
     assert_eq!(
-        activity_json(&activity, &RingState::new(), 61_000_000),
-        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}},"cold":{},"top_statements":[],"lock_waits":[{"pid":20,"lock":"transactionid","table":null,"waited_us":61000000,"blocking_pids":[10]}],"hot_buckets":[],"tables":[]}"#
+        activity_json(&activity, &RingState::new(), 61_000_000, normalize),
+        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 of role (dropped) and application \"psql\" has blocked 1 other session(s) for 61 s, and is idle in transaction; `SELECT pg_terminate_backend(10)` terminates it; its last statement is `select $1`"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}},"cold":{},"top_statements":[],"lock_waits":[{"pid":20,"lock":"transactionid","table":null,"waited_us":61000000,"blocking_pids":[10]}],"hot_buckets":[],"tables":[]}"#
     );
 }
 

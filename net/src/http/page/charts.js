@@ -181,10 +181,14 @@ function throughputChart(frame, { times, rates }, silent) {
   });
 }
 
+/** The last bound of the server's histogram. A greater percentile is only known to exceed it. */
+const LATENCY_BOUND_MAX_US = 10e6;
+
 function latencyChart(frame, { times, meanUs, p99Us }) {
   const [mean, p99] = [meanUs, p99Us].map(values =>
     isPresent(values.at(-1)) ? duration(values.at(-1)) : "–",
   );
+  const bound = `${p99Us.at(-1) > LATENCY_BOUND_MAX_US ? ">" : "≤"} ${p99}`;
   const series = [
     { name: "mean", color: colorOf(0), values: meanUs },
     { name: "p99, slowest instance", color: colorOf(3), values: p99Us },
@@ -194,11 +198,11 @@ function latencyChart(frame, { times, meanUs, p99Us }) {
     title: "Latency",
     figure: mean,
     unit: "per statement",
-    note: p99Us.at(-1) ? `p99 ≤ ${p99}` : "Idle",
+    note: p99Us.at(-1) ? `p99 ${bound}` : "Idle",
     times,
     series,
     axis: latencyAxis([...meanUs, ...p99Us]),
-    description: `Statement latency over time: the mean is ${mean}, and the 99th percentile ${p99}`,
+    description: `Statement latency over time: the mean is ${mean}, and p99 ${bound}`,
   });
 }
 
@@ -216,12 +220,14 @@ function bucketChart(frame) {
     sum(buckets.filter(({ time }) => time > frame.start).map(({ moved }) => moved)),
   );
   const left = sum(sets.map(set => Math.max(0, set.buckets_wanted - set.buckets)));
+  // A replica set gets its share only when it is ready.
+  const balance = sets.some(set => set.state === "not-ready") ? "Not yet balanced" : "Balanced";
   return chart(frame, {
     id: "buckets",
     title: "Buckets",
     figure: moved,
     unit: "moved",
-    note: left ? `${whole.format(left)} to move` : "Balanced",
+    note: left ? `${whole.format(left)} to move` : balance,
     times,
     series,
     hasBands: false,

@@ -23,6 +23,9 @@ function make(name, attributes, ...children) {
 const span = (classes, ...children) => make("span", { class: classes }, children);
 const div = (classes, ...children) => make("div", { class: classes }, children);
 
+/** Returns the nodes for `text`, in which backticks enclose code. */
+const withCode = text => text.split("`").map((part, k) => (k % 2 ? make("code", {}, part) : part));
+
 /**
  * Makes the content of `element` equal to `children`, and changes only the nodes that differ.
  * Replacing all of them would lose the focus, the selection and the scroll positions at every
@@ -61,6 +64,7 @@ function bytes(count) {
 }
 
 function duration(us) {
+  if (us >= 1e9) return age(us / 1e6);
   if (us >= 1e6) return `${short.format(us / 1e6)} s`;
   return us >= 1000 ? `${short.format(us / 1000)} ms` : `${whole.format(us)} µs`;
 }

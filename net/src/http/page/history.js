@@ -92,12 +92,6 @@ class ClusterHistory {
     if (cluster.uuid !== this.cluster?.uuid) this.loads.clear();
     if (!this.loads.size || Math.abs(now - this.now) > GAP_SECONDS_MAX) this.forgetChanges();
     Object.assign(this, { cluster, now, period: cluster.activity?.load_seconds ?? this.period });
-    // Only the ring's leader tracks which instances are reachable.
-    if (cluster.activity && cluster.ring?.leader === null) {
-      const sets = cluster.tiers.flatMap(tier => tier.replicasets);
-      for (const instance of sets.flatMap(set => set.instances))
-        instance.reachable ??= instance.id in cluster.activity.load;
-    }
     for (const instance of membersOf(cluster)) {
       const report = cluster.activity?.load[instance.id];
       if (!report) continue;

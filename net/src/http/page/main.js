@@ -52,6 +52,9 @@ function showDataCenters(members) {
 
 function showResources(members, activity) {
   const memory = members.map(instance => instance.memory).filter(used => used?.limit);
+  const reports = members.filter(({ id }) => activity?.load[id]).length;
+  const coverage = count =>
+    count < members.length ? ` (${count} of ${members.length} instances)` : "";
   const [held, limit] = ["held", "limit"].map(name => sum(memory.map(used => used[name])));
   return make(
     "section",
@@ -62,7 +65,7 @@ function showResources(members, activity) {
     div(
       "row",
       span("", "Memory"),
-      span("dim", limit ? `${bytes(held)} of ${bytes(limit)}` : "unknown"),
+      span("dim", limit ? `${bytes(held)} of ${bytes(limit)}${coverage(memory.length)}` : "unknown"),
     ),
     bar(held, limit),
     activity &&
@@ -72,6 +75,7 @@ function showResources(members, activity) {
         span(
           "dim",
           `${whole.format(activity.sessions)}, of which ${whole.format(activity.active)} active`,
+          coverage(reports),
         ),
       ),
   );
@@ -81,16 +85,17 @@ function showInstance(instance, activity) {
   const healthy = isHealthy(instance),
     { memory, lag, role } = instance;
   const statements = activity?.load[instance.id]?.statements.at(-1);
-  const state =
-    instance.current_state !== "Online"
+  const state = instance.is_joining
+    ? span("tag warn", "joining")
+    : instance.current_state !== "Online"
       ? span("tag bad", instance.current_state)
       : !healthy
         ? span("tag bad", "unreachable")
         : role === "leader"
           ? span("tag good", "leader")
-          : span("dim small", role === "voter" ? "follower" : role);
+          : span("dim small", role === "voter" ? "follower" : (role ?? "role unknown"));
   return div(
-    healthy ? "instance" : "instance away",
+    healthy || instance.is_joining ? "instance" : "instance away",
     div(
       "row",
       make(
@@ -159,7 +164,10 @@ function showTier(tier, cluster, isLarge) {
       : "Compute instances";
   const title = cluster.tiers.length > 1 ? `Tier ${tier.name}: ${kind.toLowerCase()}` : kind;
   const needsAttention = set =>
-    set.state !== "ready" || set.is_degraded || !membersIn(tier, [set]).every(isHealthy);
+    set.state !== "ready" ||
+    set.is_degraded ||
+    (set.buckets && set.leader === null) ||
+    !membersIn(tier, [set]).every(isHealthy);
   const listed = isLarge ? sets.filter(needsAttention).slice(0, LISTED_SETS_MAX) : sets;
   const details = tier.bucket_count
     ? listed.map(set => showSet(set, tier, cluster))
@@ -299,8 +307,8 @@ const showMoves = ({ moves }) =>
     "The latest moves by load and by basalt move.",
   );
 
-/** Returns the sections about `activity`. Row counts need a leader in every replica set. */
-const showActivity = (activity, hasRowCounts) => [
+/** Returns the sections about `activity`. */
+const showActivity = activity => [
   showTable(
     "Long-running sessions",
     ["Process ID", "State", "Duration", "Blocking"],
@@ -344,7 +352,7 @@ const showActivity = (activity, hasRowCounts) => [
     activity.tables.map(({ table, placement, rows }) => [
       table,
       placement,
-      hasRowCounts ? whole.format(rows) : "unknown",
+      isPresent(rows) ? whole.format(rows) : "unknown",
     ]),
     "The largest tables. Query _pico_table for the full list.",
   ),
@@ -368,7 +376,7 @@ function showAttention(cluster, source) {
   const concerns = [...cluster.attention, ...(cluster.activity?.attention ?? [])].sort(
     (a, b) => order.indexOf(a.urgency) - order.indexOf(b.urgency),
   );
-  const items = concerns.map(({ urgency, text }) => concern(urgency, urgency, text));
+  const items = concerns.map(({ urgency, text }) => concern(urgency, urgency, withCode(text)));
   update(
     byId("attention"),
     items.length ? items : make("li", { class: "fine" }, "Nothing needs attention."),
@@ -407,7 +415,6 @@ function show(history, source) {
   const tiers = cluster.tiers
     .filter(tier => tier.replicasets.length)
     .sort((a, b) => rank(a) - rank(b));
-  const hasLeaders = storageSetsOf(cluster).every(set => set.leader !== null);
   byId("main").classList.remove("old");
   update(
     byId("main"),
@@ -421,7 +428,7 @@ function show(history, source) {
     showMoves(cluster),
     showPlugins(cluster),
     showReplication(cluster),
-    activity && showActivity(activity, hasLeaders),
+    activity && showActivity(activity),
   );
   update(
     byId("footer"),
