@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Once, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
-use basalt_core::runtime::{PeerAddr, StopReason, probe};
+use basalt_core::runtime::{Mono, PeerAddr, StopReason, probe, stopwatch};
 use basalt_core::session::audit::AuditLog;
 use basalt_core::{Config, Instance};
 use basalt_net::disk::DataDir;
@@ -204,6 +204,11 @@ fn new_recording(directory: &Path, name: &str) -> Result<RecordingFile> {
         .with_context(|| format!("cannot record in directory {}", directory.display()))
 }
 
+fn read_clock() -> Mono {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Mono(0) + ORIGIN.elapsed()
+}
+
 fn new_instance(
     config: Config,
     seed: [u8; 32],
@@ -213,7 +218,10 @@ fn new_instance(
 ) -> FlightRecorder<Instance> {
     let start =
         |config| Instance::new(config, seed).with_plugins(Rc::new(plugins)).with_audit_log(audit);
-    let Some(file) = recording else { return FlightRecorder::off(start(config)) };
+    let Some(file) = recording else {
+        stopwatch::install(Some(read_clock));
+        return FlightRecorder::off(start(config));
+    };
     match config.begin_recording(seed) {
         Ok(writer) => {
             tracing::info!(file = %file.path().display(), "started flight recording");

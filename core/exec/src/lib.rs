@@ -338,7 +338,7 @@ impl<'p> Execution<'p> {
             done: None,
             writes: None,
             final_stages: FinalStages::default(),
-            instrumentation: prepared.analyze.map(|_| Instrumentation::default()),
+            instrumentation: Instrumentation::of(prepared),
         })
     }
 
@@ -351,7 +351,7 @@ impl<'p> Execution<'p> {
     ) -> SqlResult<Execution<'p>> {
         let execution = Execution::new(&fragment.statement, &fragment.bindings.params, memory)?;
         let failures = fragment.bindings.failures.clone();
-        let instrumentation = is_instrumented.then(Instrumentation::default);
+        let instrumentation = is_instrumented.then(|| Instrumentation::new(true));
         Ok(Execution { failures, instrumentation, ..execution })
     }
 
@@ -416,9 +416,11 @@ impl<'p> Execution<'p> {
             }
             return advanced;
         }
+        self.instrumentation.iter().for_each(|counts| counts.start_timer(None));
         let outcome = ready!(self.advance_plan(reader, eval, slice, &mut NullSink))?;
         if let Some(instrumentation) = &self.instrumentation {
             let rows = if let CommandTag::Select(rows) = outcome.tag { rows } else { 0 };
+            instrumentation.stop_timer(None, instrumentation.now(), 0);
             instrumentation.add_traffic(Carrier::Statement, traffic_of(&outcome.writes));
             let is_distributed = reader.coordinator().is_some();
             for line in explain::analyze_lines(self.prepared, instrumentation, rows, is_distributed)

@@ -340,7 +340,7 @@ impl<'p> ExecNode<'p> {
     }
 
     /// Returns the operator's next batch of rows, `None` at the end, or `Pending` if the statement
-    /// must yield. Under `EXPLAIN ANALYZE`, also records the row count and spilled bytes.
+    /// must yield. Under `EXPLAIN ANALYZE`, also records the time, rows and spilled bytes.
     pub fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let Some(instrumentation) = context.instrumentation else {
             return self.operator.next(context);
@@ -348,8 +348,11 @@ impl<'p> ExecNode<'p> {
         if !std::mem::replace(&mut self.started, true) {
             instrumentation.start_loop(self.plan);
         }
+        instrumentation.start_timer(Some(self.plan));
         let batch = ready!(self.operator.next(context))?;
-        instrumentation.add_rows(self.plan, batch.as_ref().map_or(0, Vec::len));
+        let rows = batch.as_ref().map_or(0, Vec::len);
+        instrumentation.stop_timer(Some(self.plan), instrumentation.now(), rows);
+        instrumentation.add_rows(self.plan, rows);
         instrumentation.record_disk_bytes(self.plan, self.operator.disk_bytes());
         Poll::Ready(Ok(batch))
     }

@@ -165,6 +165,8 @@ pub struct AnalyzeOptions {
     pub buckets: bool,
     /// Whether to append a line with the execution time.
     pub summary: bool,
+    /// Whether to measure the time of each node.
+    pub timing: bool,
 }
 
 impl Prepared {

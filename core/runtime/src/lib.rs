@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`event`], [`effect`], [`disk`] | the inputs and outputs of an instance |
 //! | [`time`], [`rng`] | time values and seeded random streams |
+//! | [`stopwatch`] | the host's clock for `EXPLAIN ANALYZE`, if it lends one |
 //! | [`executor`], [`futures`] | a deterministic single-threaded executor, and combinators for its tasks |
 //! | [`memory`], [`cost_meter`] | accounting of memory and of the work done in a turn |
 //! | [`trace`], [`recording`] | the trace hash and the flight recorder's format |
@@ -45,6 +46,7 @@ pub mod probe;
 pub mod recording;
 pub mod rng;
 pub mod sorted_map;
+pub mod stopwatch;
 pub mod time;
 pub mod trace;
 

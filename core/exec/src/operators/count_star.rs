@@ -71,12 +71,15 @@ impl Operator for CountExec<'_> {
         {
             instrumentation.start_loop(&self.plan.input);
         }
+        let input: &basalt_plan::Physical = &self.plan.input;
+        context.instrumentation.inspect(|counts| counts.start_timer(Some(input)));
         while let Some(count) = ready!(self.scan.next_count(context))? {
             self.count += count;
             if let Some(instrumentation) = context.instrumentation {
                 instrumentation.add_rows(&self.plan.input, count);
             }
         }
+        context.instrumentation.inspect(|counts| counts.stop_timer(Some(input), counts.now(), 0));
         self.is_done = true;
         Poll::Ready(self.result().map(|row| Some(vec![row])))
     }

@@ -12,6 +12,8 @@ use std::task::{Poll, ready};
 use basalt_base::SqlResult;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::Physical;
+use basalt_plan::explain::Instrumentation;
+use basalt_runtime::Mono;
 use basalt_types::SqlType;
 
 use super::cte::CteScanExec;
@@ -76,6 +78,8 @@ struct Step<'p> {
     plan: &'p Physical,
     /// The number of rows that the node has output from the current batch.
     rows: usize,
+    /// The time at which it has output them, if they were a column batch and the node is timed.
+    ended: Option<Mono>,
 }
 
 impl<'p> BatchInput<'p> {
@@ -112,7 +116,7 @@ impl<'p> BatchInput<'p> {
             None => return self.pipelines.push(Pipeline::new(BatchSource::Rows(open(plan)))),
         }
         for pipeline in &mut self.pipelines[first..] {
-            pipeline.steps.push(Step { plan, rows: 0 });
+            pipeline.steps.push(Step { plan, rows: 0, ended: None });
         }
         if !matches!(plan, Physical::CteScan(_)) {
             self.unstarted.push(plan);
@@ -201,10 +205,15 @@ impl<'p> Pipeline<'p> {
     ) -> Poll<SqlResult<Option<BatchOutput<()>>>> {
         self.deferred_error.raise()?;
         self.check_cte(context);
+        if let Some(instrumentation) = context.instrumentation {
+            for step in self.steps.iter().rev() {
+                instrumentation.start_timer(Some(step.plan));
+            }
+        }
         if self.pending.len() == 0 {
             let steps = &mut self.steps;
             let mut run = |batch: &Batch<'_>, eval: &EvalContext<'_>| {
-                apply_to_batch(steps, batch, eval, consume)
+                apply_to_batch(steps, batch, eval, context.instrumentation, consume)
             };
             match ready!(self.source.next_with(context, &mut run))? {
                 Some(BatchOutput::Rows(rows)) => self.pending = rows.into_iter(),
@@ -213,7 +222,7 @@ impl<'p> Pipeline<'p> {
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        self.steps.iter_mut().for_each(|step| step.rows = 0);
+        self.steps.iter_mut().for_each(|step| (step.rows, step.ended) = (0, None));
         let (mut rows, mut bytes) = (Vec::with_capacity(self.pending.len()), 0);
         for row in self.pending.by_ref() {
             match apply_to_row(&mut self.steps, row, context) {
@@ -244,10 +253,12 @@ impl<'p> Pipeline<'p> {
         }
     }
 
-    /// Records the row counts of the current batch for `EXPLAIN ANALYZE`.
+    /// Records the times and row counts of the current batch for `EXPLAIN ANALYZE`.
     fn record(&mut self, context: &ExecContext<'_>) {
         let Some(instrumentation) = context.instrumentation else { return };
         for step in &mut self.steps {
+            let ended = step.ended.take().or_else(|| instrumentation.now());
+            instrumentation.stop_timer(Some(step.plan), ended, step.rows);
             instrumentation.add_rows(step.plan, std::mem::take(&mut step.rows));
         }
         if let BatchSource::Join(join) = &self.source {
@@ -294,6 +305,7 @@ fn apply_to_batch(
     steps: &mut [Step<'_>],
     batch: &Batch<'_>,
     eval: &EvalContext<'_>,
+    instrumentation: Option<&Instrumentation>,
     consume: Consumer<'_>,
 ) -> SqlResult<()> {
     let mut changed = None;
@@ -309,6 +321,7 @@ fn apply_to_batch(
             _ => {}
         }
         step.rows = changed.as_ref().unwrap_or(batch).len();
+        step.ended = instrumentation.and_then(Instrumentation::now);
     }
     consume(changed.as_ref().unwrap_or(batch), eval)
 }

@@ -59,7 +59,7 @@ impl<'p> RunState<'p> {
             cte_rows: CteRows::of(prepared),
             parts: (0..parts).map(|_| RefCell::default()).collect(),
             locked_keys: RefCell::default(),
-            instrumentation: Instrumentation::default(),
+            instrumentation: Instrumentation::of(prepared).unwrap_or_default(),
         }
     }
 }

@@ -33,8 +33,8 @@
 //!   Round Trips: 2 (gather, validate)
 //! ```
 //!
-//! `EXPLAIN ANALYZE` executes the statement and reports the rows and loops of each node, where each
-//! replica set counts as one loop, and the rows and bytes that each motion has moved.
+//! `EXPLAIN ANALYZE` executes the statement and reports the time, rows and loops of each node, where
+//! each replica set counts as one loop, and the rows and bytes that each motion has moved.
 
 mod estimate;
 mod expr;
@@ -126,7 +126,7 @@ pub fn analyze_lines(
     let mut root = statement(prepared, is_distributed);
     root.add_actual(actual);
     if let Plan::Point(_) = prepared.plan {
-        root.actual = Some(NodeStats { rows, loops: 1, ..NodeStats::default() });
+        root.actual = Some(NodeStats { rows, loops: 1, ..actual.statement_stats() });
     }
     let Some(AnalyzeOptions { json, buckets, costs, .. }) = prepared.analyze else {
         return Vec::new();
@@ -305,15 +305,26 @@ impl<'p> Node<'p> {
         self.children.iter_mut().for_each(|child| child.add_actual(actual));
     }
 
-    /// Formats the `(actual …)` suffix of the title, as PostgreSQL does with `TIMING OFF`.
+    /// Formats the `(actual …)` suffix of the title, as PostgreSQL does.
     fn format_actual(&self) -> String {
         match self.actual {
             None => String::new(),
             Some(NodeStats { loops: 0, .. }) => " (never executed)".to_owned(),
             Some(NodeStats { rows, loops, .. }) => {
-                format!(" (actual rows={} loops={loops})", rows_per_loop(rows, loops))
+                let time =
+                    self.times_ms().map(|[first, all]| format!("time={first:.3}..{all:.3} "));
+                let time = time.unwrap_or_default();
+                format!(" (actual {time}rows={} loops={loops})", rows_per_loop(rows, loops))
             }
         }
+    }
+
+    /// Returns the milliseconds per loop until the first row and until the last, if they are known.
+    fn times_ms(&self) -> Option<[f64; 2]> {
+        let actual = self.actual.filter(|actual| actual.total_ns > 0 && actual.loops > 0)?;
+        Some(
+            [actual.startup_ns, actual.total_ns].map(|ns| (ns / actual.loops / 1_000) as f64 / 1e3),
+        )
     }
 
     /// Returns the measured work of a scan, which is shown together with the estimated costs.
@@ -435,6 +446,10 @@ impl<'p> Node<'p> {
             map.insert("Total Cost".into(), rounded(total).into());
             map.insert("Plan Rows".into(), (rows.round() as u64).into());
             map.insert("Plan Width".into(), width.into());
+        }
+        if let Some([startup, total]) = self.times_ms() {
+            map.insert("Actual Startup Time".into(), startup.into());
+            map.insert("Actual Total Time".into(), total.into());
         }
         if let Some(NodeStats { rows, loops, .. }) = self.actual {
             map.insert("Actual Rows".into(), rows_per_loop(rows, loops).into());

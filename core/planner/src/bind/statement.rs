@@ -123,7 +123,7 @@ impl Binder<'_> {
         statement: &Statement,
     ) -> SqlResult<BoundStatement> {
         let (mut analyze, mut buckets, mut json, mut summary) = (false, false, false, true);
-        let mut costs = true;
+        let (mut costs, mut timing) = (true, true);
         for option in options {
             match option.name.value.as_str() {
                 "analyze" => analyze = option_is_on(option)?,
@@ -137,7 +137,8 @@ impl Binder<'_> {
                 },
                 "summary" => summary = option_is_on(option)?,
                 "costs" => costs = option_is_on(option)?,
-                "buffers" | "verbose" | "timing" | "settings" | "wal" => {
+                "timing" => timing = option_is_on(option)?,
+                "buffers" | "verbose" | "settings" | "wal" => {
                     option_is_on(option)?;
                 }
                 name @ ("generic_plan" | "memory" | "serialize") => {
@@ -153,7 +154,7 @@ impl Binder<'_> {
         if matches!(explained, BoundStatement::Explain { .. } | BoundStatement::Call(_)) {
             return Err(SqlError::unsupported("EXPLAIN of this statement"));
         }
-        let analyze = analyze.then_some(AnalyzeOptions { json, costs, buckets, summary });
+        let analyze = analyze.then_some(AnalyzeOptions { json, costs, buckets, summary, timing });
         Ok(BoundStatement::Explain {
             statement: Box::new(explained),
             analyze,

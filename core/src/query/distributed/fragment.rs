@@ -254,6 +254,13 @@ impl FragmentRunner<'_> {
         };
         let result = self.run_slices(&mut running, &mut execution).await;
         let mut response = FragmentResponse { nodes: execution.node_stats(), ..Default::default() };
+        if instance.borrow().replicas.cluster_format()
+            < basalt_plan::explain::NodeStats::TIMES_FORMAT
+        {
+            for node in &mut response.nodes {
+                (node.startup_ns, node.total_ns) = (0, 0);
+            }
+        }
         while execution.free(FREED_ROWS_PER_TURN) {
             next_turn(instance).await;
         }
