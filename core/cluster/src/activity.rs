@@ -19,7 +19,7 @@ use basalt_base::{
     DatabaseId, GroupId, IndexId, InstanceId, TableId, TransactionId, UserId, wire_struct,
     wire_tags,
 };
-use basalt_types::bucket::BucketUsage;
+use basalt_types::bucket::{BucketUsage, RowCounters};
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 use crate::expiry_activity::ExpiryActivity;
@@ -43,6 +43,9 @@ pub struct Activity {
     /// The row counts of each table on the shards that the reporting instances lead, including
     /// deleted rows that are not yet garbage collected.
     pub rows: BTreeMap<TableId, BucketUsage>,
+    /// The rows written to each table on those shards. It is empty before
+    /// [`Activity::LEADERS_FORMAT`].
+    pub writes: BTreeMap<TableId, RowCounters>,
     /// The reads of each table on all replicas of the reporting instances.
     pub scans: ScansByPath,
     pub counts: BTreeMap<DatabaseId, ActivityCounters>,
@@ -250,6 +253,7 @@ pub static EMPTY: Activity = Activity {
     rewrites: Vec::new(),
     history: BTreeMap::new(),
     leaders: BTreeMap::new(),
+    writes: BTreeMap::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -448,6 +452,8 @@ wire_struct!(Activity {
     history,
     #[since(5)]
     leaders,
+    #[since(5)]
+    writes,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -542,6 +548,9 @@ impl Activity {
         self.advisory.extend(other.advisory);
         for (table, rows) in other.rows {
             self.rows.entry(table).or_default().add(rows);
+        }
+        for (table, counters) in other.writes {
+            self.writes.entry(table).or_default().add(counters);
         }
         for (path, counters) in other.scans {
             self.scans.entry(path).or_default().add(counters);

@@ -1,13 +1,14 @@
 //! Collection of sessions, locks and counters from all instances, for `pg_stat_activity` and
 //! related views.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_cluster::expiry_activity::ExpiryActivity;
 use basalt_session::Interrupt;
+use basalt_types::bucket::RowCounters;
 
 use super::health;
 use super::state::wait_events::SessionWait;
@@ -99,6 +100,17 @@ pub fn is_large_report(activity: &Activity) -> bool {
     activity.statistics.statements.len() > SMALL_REPORT_STATEMENTS as usize
 }
 
+/// Returns the counters of the local tables that have been written. All copies of a global table get
+/// the same writes, so only the first reports them.
+fn written_rows(state: &State) -> BTreeMap<TableId, RowCounters> {
+    let Some(shard) = &state.replicas.shard else { return BTreeMap::new() };
+    let is_first_copy =
+        state.replicas.bucket_map.global_copies().first() == Some(&shard.group.id());
+    let tables = shard.store.tables().filter(|table| is_first_copy || !table.is_global());
+    let counters = tables.map(|table| (table.id, shard.store.row_counters(table.id)));
+    counters.filter(|(_, counters)| *counters != RowCounters::default()).collect()
+}
+
 fn expiry_activity(state: &State) -> ExpiryActivity {
     let active_since = state.env.now.wall.since_2000() - RESTORE_IDLE_MAX_US;
     let restoring =
@@ -148,6 +160,7 @@ impl State {
         let has_leaders = self.replicas.cluster_format() >= Activity::LEADERS_FORMAT;
         let leader = led.filter(|_| has_leaders).map(|of| (of.group.id(), self.env.instance_id()));
         Activity {
+            writes: if leader.is_some() { written_rows(self) } else { BTreeMap::new() },
             leaders: leader.into_iter().collect(),
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
             scans: self

@@ -135,6 +135,9 @@ pub struct Table {
     has_tombstones: bool,
     /// The number of versions that have been inserted, other than by loading a snapshot.
     pub write_count: u64,
+    /// The part of `write_count` that transactions have written. The write buffer of a cold table
+    /// does not know the rows on disk, so it cannot tell inserts from updates.
+    pub(crate) row_counters: basalt_types::bucket::RowCounters,
     digests: RefCell<DigestCache>,
     storage_id: u64,
     /// The files of a cold table, for which the fields above are only the write buffer.
@@ -202,6 +205,7 @@ impl Table {
             newest_deferred_commit: Timestamp(0),
             has_tombstones: false,
             write_count: 0,
+            row_counters: Default::default(),
             digests: RefCell::default(),
             storage_id,
             cold: None,
@@ -275,6 +279,11 @@ impl Table {
     fn record_write(&mut self, version: VersionRef<'_>, may_insert: bool) {
         self.write_count += 1;
         self.has_tombstones |= version.row.is_none();
+        match version.row {
+            None => self.row_counters.deleted += 1,
+            Some(_) if may_insert => self.row_counters.inserted += 1,
+            Some(_) => self.row_counters.updated += 1,
+        }
         if version.is_intent() {
             return;
         }
@@ -627,14 +636,17 @@ impl Table {
         if let Some(replaced) = &replaced {
             self.unindex_version(bucket, key.into(), replaced.get());
         }
-        let follows_row = || {
-            let previous = self.chain(bucket, key).and_then(|chain| chain.versions().nth_back(1));
-            replaced.is_none() && previous.is_some_and(|previous| previous.row.is_some())
-        };
+        let follows_row = || replaced.is_none() && self.follows_row(bucket, key);
         let may_insert = is_new || self.has_tombstones && version.row.is_some() && !follows_row();
         self.record_write(version, may_insert);
         let has_older = || self.chain(bucket, key).is_some_and(|chain| !chain.is_single());
         version.row.is_none() || !is_new && (replaced.is_none() || has_older())
+    }
+
+    /// Returns whether the newest version of `key` supersedes a row, and not a tombstone.
+    fn follows_row(&self, bucket: BucketId, key: &[u8]) -> bool {
+        let previous = self.chain(bucket, key).and_then(|chain| chain.versions().nth_back(1));
+        previous.is_some_and(|previous| previous.row.is_some())
     }
 
     /// Inserts and indexes the versions in `rows`, whose keys must be strictly ascending. Returns
@@ -650,7 +662,8 @@ impl Table {
             if !existed {
                 self.list_key(bucket, key);
             }
-            self.record_write(version, !existed || self.has_tombstones);
+            let may_revive = self.has_tombstones && version.row.is_some();
+            self.record_write(version, !existed || may_revive && !self.follows_row(bucket, key));
             self.index_version(bucket, key, version);
             existed || version.row.is_none()
         };

@@ -107,6 +107,24 @@ const SKEWED_ROWS_MIN: u64 = 10_000;
 /// The share of a table's rows, in percent, at which its largest bucket counts as too large.
 const SKEWED_PERCENT_MIN: u64 = 10;
 
+/// The numbers of rows that have been written to a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RowCounters {
+    pub inserted: u64,
+    pub updated: u64,
+    pub deleted: u64,
+}
+
+wire_struct!(RowCounters { inserted, updated, deleted });
+
+impl RowCounters {
+    pub fn add(&mut self, other: RowCounters) {
+        self.inserted = self.inserted.saturating_add(other.inserted);
+        self.updated = self.updated.saturating_add(other.updated);
+        self.deleted = self.deleted.saturating_add(other.deleted);
+    }
+}
+
 /// A summary of how the rows of a table are spread over buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketUsage {

@@ -3,7 +3,7 @@
 use basalt_base::{BucketId, TableId};
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest, allocation_bytes};
 use basalt_types::RowWrite;
-use basalt_types::bucket::BucketUsage;
+use basalt_types::bucket::{BucketUsage, RowCounters};
 use basalt_types::write_block::WriteBlock;
 
 use super::{Store, WrittenKey};
@@ -57,6 +57,12 @@ impl Store {
     /// Returns the number of row versions written to a table since this store created or loaded it.
     pub fn table_writes(&self, table: TableId) -> u64 {
         self.tables.get(&table).map_or(0, |table| table.write_count)
+    }
+
+    /// Returns the rows that transactions have written to a table since this store created or loaded
+    /// it.
+    pub fn row_counters(&self, table: TableId) -> RowCounters {
+        self.tables.get(&table).map(|table| table.row_counters).unwrap_or_default()
     }
 
     /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.

@@ -47,7 +47,10 @@ impl Store {
         }
         for (ts, write) in rows {
             self.recent_writes.record(*ts, std::slice::from_ref(write), false);
+            // The former owner has counted the write.
+            let counters = self.row_counters(write.table);
             self.put(log_index, *ts, write);
+            self.change(write.table, |table| table.row_counters = counters);
         }
         true
     }
@@ -104,7 +107,10 @@ impl Store {
         for run in sorted_runs(writes) {
             let put = |table: &mut Table| {
                 table.cold.iter_mut().for_each(|cold| cold.last_ingest = log_index);
-                table.put_writes(written, run)
+                let counters = table.row_counters;
+                let needs_gc = table.put_writes(written, run);
+                table.row_counters = counters;
+                needs_gc
             };
             let needs_gc = self.change(run[0].table, put).unwrap_or_default();
             for (write, _) in run.iter().zip(needs_gc).filter(|(_, needs_gc)| *needs_gc) {

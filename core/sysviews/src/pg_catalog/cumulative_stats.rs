@@ -5,9 +5,10 @@
 
 use basalt_base::TableId;
 use basalt_catalog::databases::DatabaseDef;
-use basalt_cluster::activity::ScanCounters;
+use basalt_cluster::activity::{Activity, ScanCounters};
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
+use basalt_types::bucket::RowCounters;
 use basalt_types::schema::TableDef;
 
 use super::table;
@@ -186,6 +187,14 @@ fn database_row(view: &VirtualTableContext<'_>, def: &DatabaseDef) -> Vec<Datum>
     // cache of cold tables is shared by all databases.
     let misses = view.activity.cold.values().map(|cold| cold.cache_misses).sum();
     row.extend([misses, read.rows + counts.sessions, read.rows].map(bigint));
+    let mut written = RowCounters::default();
+    for (id, counters) in view.activity.writes.iter().filter(|(id, _)| is_own(**id)) {
+        if view.ring.catalog.databases.table(*id).is_some_and(|of| of.indexed_table().is_none()) {
+            written.add(*counters);
+        }
+    }
+    row.push(Datum::Null);
+    row.extend(write_columns(view, written));
     row.resize(15, Datum::Null);
     row.push(bigint(counts.deadlocks));
     row.resize(23, Datum::Null);
@@ -206,9 +215,18 @@ fn blocks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()
 }
 
+/// Returns the numbers of inserted, updated and deleted rows, or NULLs if instances do not report
+/// them yet.
+fn write_columns(view: &VirtualTableContext<'_>, counters: RowCounters) -> [Datum; 3] {
+    let is_known = view.ring.format() >= Activity::LEADERS_FORMAT;
+    let RowCounters { inserted, updated, deleted } = counters;
+    [inserted, updated, deleted].map(|count| if is_known { bigint(count) } else { Datum::Null })
+}
+
 fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |id: TableId, schema: &str, name: &str| {
-        let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
+    let row = |table: &TableDef| {
+        let id = table.id;
+        let mut row = vec![Datum::Oid(id.0), text(&*table.schema), text(&*table.name)];
         let (mut sequential, mut indexed) = (ScanCounters::default(), ScanCounters::default());
         let paths = view.activity.scans.range((id, None)..);
         for ((_, index), counters) in paths.take_while(|((table, _), _)| *table == id) {
@@ -217,12 +235,24 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend(
             [sequential.scans, sequential.rows, indexed.scans, indexed.fetched()].map(bigint),
         );
+        let mut writes =
+            write_columns(view, view.activity.writes.get(&id).copied().unwrap_or_default());
+        if table.is_cold() {
+            // Storage does not read the disk to tell an insert from an update.
+            writes[..2].fill(Datum::Null);
+        }
+        row.extend(writes);
+        // No update is heap-only, because there is no heap.
+        row.push(bigint(0_u64));
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
         // No replica set reports a table whose creation has not committed.
-        row[LIVE_ROWS_POSITION] = bigint(view.activity.rows.get(&id).map_or(0, |usage| usage.rows));
+        let usage = view.activity.rows.get(&id).copied().unwrap_or_default();
+        // Every replica set reports its copy of a global table, as one bucket.
+        row[LIVE_ROWS_POSITION] =
+            bigint(if table.is_global() { usage.largest_bucket_rows } else { usage.rows });
         let sampled_at = view.statistics.get(&id).and_then(|statistics| statistics.sampled_at);
         row[LAST_ANALYZE_POSITION..][..2].fill(sampled_at.map_or(Datum::Null, Datum::Timestamp));
         row
     };
-    user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()
+    user_tables(view).map(row).collect()
 }

@@ -130,6 +130,7 @@ fn activity() -> ResponseKind {
         expiry: Default::default(),
         history: [(TableId(16_384), history)].into(),
         leaders: Default::default(),
+        writes: Default::default(),
         cold: [(InstanceId(2), Default::default())].into(),
         backends: vec![Backend {
             pid: 1 << 18 | 1,
