@@ -12,7 +12,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use basalt_core::session::audit::{AuditEvent, AuditLog, AuditOutcome, AuditRecord, LoginChannel};
+use basalt_core::session::audit::{
+    AuditEntry, AuditEvent, AuditLog, AuditOutcome, AuditRecord, Issuer, LoginChannel,
+};
 use serde_json::{Map, Value, json};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
@@ -69,10 +71,27 @@ struct InstanceLog {
 
 impl AuditLog for InstanceLog {
     fn write(&self, record: &AuditRecord) {
+        self.append(record_fields(record));
+    }
+
+    fn write_entry(&self, issuer: &Issuer, entry: &AuditEntry) {
+        self.append(entry_fields(issuer, entry));
+    }
+}
+
+/// The names and values of a record's fields. Those that do not apply are null.
+type Fields = Vec<(&'static str, Value)>;
+
+impl InstanceLog {
+    fn append(&self, fields: Fields) {
         let output = &mut *self.file.lock();
         let mut time = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-        let mut lines = format!("{}\n", to_json(record, &time, &self.address));
+        let all =
+            [("time", json!(time)), ("instance", json!(self.address))].into_iter().chain(fields);
+        let present = all.filter(|(_, value)| !value.is_null());
+        let object: Map<_, _> = present.map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut lines = format!("{}\n", Value::Object(object));
         if output.lost > 0 {
             // The failed write may have left a partial line.
             let gap = json!({ "time": time, "event": "records_lost", "count": output.lost });
@@ -90,8 +109,30 @@ impl AuditLog for InstanceLog {
     }
 }
 
-/// Returns `record` as an object without the fields that do not apply.
-fn to_json(record: &AuditRecord, time: &str, instance: &str) -> Value {
+fn entry_fields(issuer: &Issuer, entry: &AuditEntry) -> Fields {
+    vec![
+        ("event", json!("audit")),
+        ("audit_type", json!(entry.audit_type)),
+        ("statement_id", json!(entry.statement_id)),
+        ("substatement_id", json!(entry.substatement_id)),
+        ("class", json!(entry.class.name())),
+        ("command", json!(entry.command)),
+        ("object_type", json!(entry.object.as_ref().map(|(kind, _)| kind))),
+        ("object_name", json!(entry.object.as_ref().map(|(_, name)| name))),
+        ("user", json!(issuer.user)),
+        ("role", json!(issuer.role)),
+        ("client", json!(issuer.client)),
+        ("database", json!(issuer.database)),
+        ("pid", json!(issuer.pid)),
+        ("rows", json!(entry.rows)),
+        // Many JSON parsers round 64-bit integers.
+        ("query_id", json!(entry.query_id.to_string())),
+        ("statement", json!(entry.statement)),
+        ("parameters", json!(entry.parameters)),
+    ]
+}
+
+fn record_fields(record: &AuditRecord) -> Fields {
     let (event, channel, role, statement) = match &record.event {
         AuditEvent::Login(channel) => ("login", Some(channel), None, None),
         AuditEvent::Lockout(channel) => ("lockout", Some(channel), None, None),
@@ -110,9 +151,7 @@ fn to_json(record: &AuditRecord, time: &str, instance: &str) -> Value {
         AuditOutcome::RolledBack => ("rolled_back", None),
         AuditOutcome::Unknown => ("unknown", None),
     };
-    let fields = [
-        ("time", json!(time)),
-        ("instance", json!(instance)),
+    vec![
         ("event", json!(event)),
         ("outcome", json!(outcome)),
         ("sqlstate", json!(sqlstate)),
@@ -123,9 +162,7 @@ fn to_json(record: &AuditRecord, time: &str, instance: &str) -> Value {
         ("database", json!(record.database)),
         ("pid", json!(record.pid)),
         ("statement", json!(statement)),
-    ];
-    let present = fields.into_iter().filter(|(_, value)| !value.is_null());
-    present.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>().into()
+    ]
 }
 
 #[cfg(test)]

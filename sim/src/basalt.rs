@@ -12,7 +12,7 @@ use basalt_core::message::{
 };
 use basalt_core::plugin::PluginRequest;
 use basalt_core::runtime::Now;
-use basalt_core::session::audit::{AuditLog, AuditRecord};
+use basalt_core::session::audit::{self, AuditLog, AuditRecord};
 use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 
@@ -345,6 +345,10 @@ const ACCESS_RULES: &str = "hostssl all all all trust\nhost replication all all 
 struct SecretCheck;
 
 impl AuditLog for SecretCheck {
+    fn write_entry(&self, _: &audit::Issuer, entry: &audit::AuditEntry) {
+        assert!(entry.parameters.is_none(), "no workload requests values: {entry:?}");
+    }
+
     fn write(&self, record: &AuditRecord) {
         let text = format!("{record:?}");
         assert!(!text.contains(crate::workload::PASSWORD), "the audit log has a password: {text}");

@@ -160,12 +160,25 @@ pub const MEMORY_LIMIT_SETTING: &str = "basalt.memory_limit";
 pub const HISTORY_SETTING: &str = "allow_reading_history";
 
 /// The settings that only a superuser may change.
-pub const SUPERUSER_SETTINGS: [&str; 7] = [
+pub const SUPERUSER_SETTINGS: &[&str] = &[
     HISTORY_SETTING,
     MEMORY_LIMIT_SETTING,
+    "log_min_changed_rows",
     "log_min_duration_statement",
+    "log_statement",
     "pg_stat_statements.track",
     "pg_stat_statements.track_utility",
+    "pgaudit.log",
+    "pgaudit.log_catalog",
+    "pgaudit.log_client",
+    "pgaudit.log_level",
+    "pgaudit.log_parameter",
+    "pgaudit.log_parameter_max_size",
+    "pgaudit.log_relation",
+    "pgaudit.log_rows",
+    "pgaudit.log_statement",
+    "pgaudit.log_statement_once",
+    "pgaudit.role",
     "session_replication_role",
     "temp_file_limit",
 ];

@@ -275,10 +275,12 @@ pub fn read_only_error(command: &str) -> SqlError {
 /// Returns the parameter `name`, or fails with 42704 if it is unknown.
 pub fn find(name: &str) -> SqlResult<&'static Parameter> {
     PARAMETERS.iter().find(|p| p.name == name).ok_or_else(|| {
-        SqlError::new(
-            SqlState::UndefinedObject,
-            format!("unrecognized configuration parameter \"{name}\""),
-        )
+        let message = format!("unrecognized configuration parameter \"{name}\"");
+        let error = SqlError::new(SqlState::UndefinedObject, message);
+        if basalt_catalog::roles::SUPERUSER_SETTINGS.contains(&name) {
+            return error.with_hint("Use ALTER ROLE ALL SET to give all new sessions a value.");
+        }
+        error
     })
 }
 

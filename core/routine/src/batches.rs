@@ -45,6 +45,7 @@ impl RoutineContext<'_> {
         // An open cursor tracks the changes of keys statement by statement.
         self.check_transaction().is_ok()
             && self.is_settled()
+            && !self.is_audited()
             && self.frames.pending.is_empty()
             && !self.frames.is_in_schema_change
             && !self.inherits_snapshot()

@@ -180,7 +180,7 @@ impl Frontend for RoutineFrontend<'_, '_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<()> {
-        self.routine_context.execute(prepared, params, rows).map(drop)
+        self.routine_context.execute_unaudited(prepared, params, rows).map(drop)
     }
 
     fn require_transaction(&mut self) -> SqlResult<()> {

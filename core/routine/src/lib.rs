@@ -22,6 +22,7 @@
 //! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
 //! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
+//! | `audit` | the audit of a routine's statements |
 //! | `batches` | groups of statements that go to their replica sets together |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `transaction_ids` | ordered transaction IDs and `pg_current_snapshot()` |
@@ -42,6 +43,7 @@
 //! subscriptions.
 
 mod aggregate;
+mod audit;
 mod batches;
 mod block;
 mod domains;

@@ -668,7 +668,7 @@ impl RoutineContext<'_> {
     /// transaction.
     fn run_compound(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
         self.begin(false);
-        let done = self.execute(prepared, params, &mut NullSink);
+        let done = self.execute_unaudited(prepared, params, &mut NullSink);
         done.and_then(|count| self.commit_durably().map(|()| count)).map_err(|e| self.abort(e))
     }
 }
@@ -741,6 +741,35 @@ impl SqlRunner for RoutineContext<'_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
+        self.with_audit(prepared, params, |this| this.execute_unaudited(prepared, params, rows))
+    }
+
+    fn charge(&mut self) -> SqlResult<()> {
+        // The transaction has already committed, so an interrupt must not fail the statement.
+        if self.frames.has_committed_early {
+            return Ok(());
+        }
+        self.steps += 1;
+        let must_check = self.steps.is_multiple_of(STEPS_PER_CHECK);
+        // A short transaction finishes its turn, because it may hold row locks.
+        if must_check || self.steps >= STEPS_PER_CHECK / 4 {
+            let turn = self.engine.count_rows(if must_check { STEPS_PER_CHECK } else { 0 });
+            if turn.is_slice_spent && (must_check || turn.is_full) {
+                return self.wait(wait::next_turn(self.engine));
+            }
+        }
+        self.interrupt.check()
+    }
+}
+
+impl RoutineContext<'_> {
+    /// Implements [`SqlRunner::execute`] for a statement that has been audited.
+    pub(crate) fn execute_unaudited(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<u64> {
         self.check_transaction()?;
         runner::check_changes_view(prepared)?;
         self.check_tables_not_in_use(prepared)?;
@@ -771,23 +800,6 @@ impl SqlRunner for RoutineContext<'_> {
             }
         }
         self.run_atomically(&transaction, prepared, params, rows)
-    }
-
-    fn charge(&mut self) -> SqlResult<()> {
-        // The transaction has already committed, so an interrupt must not fail the statement.
-        if self.frames.has_committed_early {
-            return Ok(());
-        }
-        self.steps += 1;
-        let must_check = self.steps.is_multiple_of(STEPS_PER_CHECK);
-        // A short transaction finishes its turn, because it may hold row locks.
-        if must_check || self.steps >= STEPS_PER_CHECK / 4 {
-            let turn = self.engine.count_rows(if must_check { STEPS_PER_CHECK } else { 0 });
-            if turn.is_slice_spent && (must_check || turn.is_full) {
-                return self.wait(wait::next_turn(self.engine));
-            }
-        }
-        self.interrupt.check()
     }
 }
 

@@ -158,6 +158,8 @@ impl RoutineRunner for RoutineContext<'_> {
         } else {
             LoopBatch::Prefetched
         };
+        // The rows of a cursor are not known when it is opened.
+        self.with_audit(&query, &params, |_| Ok(0))?;
         let query_loop = is_query_loop.then_some(batch);
         let options = CursorOptions { scroll, is_binary: false, with_hold: false };
         let definition =

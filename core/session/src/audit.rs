@@ -1,5 +1,5 @@
 //! The records of the audit log: logins, and statements that change the schema, roles or
-//! privileges.
+//! privileges. The [statement audit](crate::statement_audit) adds others on request.
 //!
 //! A record is written once its outcome is final. Schema changes are transactional, so a statement
 //! in a transaction waits as a [`PendingRecord`] until the transaction commits, or until the
@@ -23,6 +23,9 @@ const STATEMENT_BYTES_MAX: usize = 64 << 10;
 pub trait AuditLog: std::fmt::Debug {
     /// Stores `record`. The client has not been told the outcome yet.
     fn write(&self, record: &AuditRecord);
+
+    /// Stores the `entry` of a statement that `issuer` has issued.
+    fn write_entry(&self, issuer: &Issuer, entry: &AuditEntry);
 }
 
 /// One entry of the audit log.
@@ -50,6 +53,83 @@ pub enum AuditEvent {
     Statement {
         role: String,
         text: String,
+    },
+}
+
+/// The session that has issued a statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Issuer {
+    /// The role that has logged in.
+    pub user: String,
+    /// The role whose privileges the statement uses.
+    pub role: String,
+    /// The client's `host:port`, or `None` for the admin socket and for work without a client.
+    pub client: Option<String>,
+    pub database: String,
+    pub pid: Option<i32>,
+}
+
+/// A class of statements in `pgaudit.log`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuditClass {
+    Read,
+    Write,
+    Function,
+    Role,
+    Ddl,
+    Misc,
+    MiscSet,
+}
+
+impl AuditClass {
+    /// Returns the name in records, in which `SET` counts as miscellaneous.
+    pub fn name(self) -> &'static str {
+        match self {
+            AuditClass::Read => "READ",
+            AuditClass::Write => "WRITE",
+            AuditClass::Function => "FUNCTION",
+            AuditClass::Role => "ROLE",
+            AuditClass::Ddl => "DDL",
+            AuditClass::Misc | AuditClass::MiscSet => "MISC",
+        }
+    }
+}
+
+/// A record of the statement audit, with the fields of pgaudit's entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditEntry {
+    /// `SESSION` if `pgaudit.log` has selected the statement, or `OBJECT` if `pgaudit.role` has.
+    pub audit_type: &'static str,
+    /// The number of the client's statement in its session.
+    pub statement_id: u64,
+    /// 1 for the client's statement, and then a number for each statement of its routines.
+    pub substatement_id: u64,
+    pub class: AuditClass,
+    pub command: String,
+    /// The kind of the object, such as `TABLE`, and its qualified name.
+    pub object: Option<(&'static str, String)>,
+    pub query_id: i64,
+    pub statement: Option<String>,
+    /// The values of the parameters, if they were requested.
+    pub parameters: Option<Vec<Option<String>>>,
+    /// The number of rows returned or changed, if it was requested and the statement has succeeded.
+    pub rows: Option<u64>,
+}
+
+/// A report of the statement audit to its engine.
+#[derive(Clone, Copy, Debug)]
+pub enum StatementReport<'a> {
+    Audited(&'a AuditEntry),
+    /// A statement that `log_statement` selects.
+    Logged {
+        statement: &'a str,
+        parameters: Option<&'a [Option<String>]>,
+    },
+    /// A statement that has changed many `rows`, or has truncated a table for `None`.
+    LargeChange {
+        query_id: i64,
+        statement: &'a str,
+        rows: Option<u64>,
     },
 }
 

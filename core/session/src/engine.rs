@@ -51,6 +51,22 @@ pub trait StatementEngine: 'static {
         let _ = (context, sql, error);
     }
 
+    /// Returns the catalog as the statements of `context` see it, or `None` if there is none.
+    fn audited_catalog(
+        &self,
+        _context: &SessionContext,
+    ) -> Option<Arc<basalt_catalog::catalog::Catalog>> {
+        None
+    }
+
+    /// Writes `report`, which is about a statement of `context`, to the audit log or the server log.
+    fn report_statement(
+        &self,
+        _context: &SessionContext,
+        _report: crate::audit::StatementReport<'_>,
+    ) {
+    }
+
     /// Returns the name of a role, or `None` if it does not exist.
     fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {
         let _ = (context, id);

@@ -292,6 +292,7 @@ impl<E: Engine> Session<E> {
             self.client.pause().await?;
         }
         self.enter_transaction(&prepared, is_last).await?;
+        self.audit_statement(&prepared, &prepared.text, Some(name));
         let start = self.start_timing(&prepared);
         let result = self.run_bound(name, &prepared, max_rows, is_last).await;
         self.end_timing(start, &prepared, &prepared.text, &result);

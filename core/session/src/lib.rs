@@ -43,7 +43,7 @@
 //! | [`routines`] | the state that functions, procedures and triggers use |
 //! | [`session_changes`] | the changes that a statement makes to its session, their rollback and their transfer |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
-//! | [`audit`] | the records of the audit log |
+//! | [`audit`], [`statement_audit`] | the records of the audit log, and the statements that get one |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
 //!
 //! # Invariants
@@ -106,6 +106,7 @@ pub mod sessions;
 pub mod settings;
 mod simple_query;
 mod spooled_rows;
+pub mod statement_audit;
 mod statement_metadata;
 pub mod statement_snapshot;
 mod statement_timing;

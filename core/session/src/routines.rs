@@ -48,6 +48,7 @@ pub struct SessionRoutines {
     /// Whether a procedure has begun a transaction for which `transaction_timeout` has yet to
     /// start.
     pub has_new_transaction: Cell<bool>,
+    pub audit: RefCell<crate::statement_audit::SessionAudit>,
     pub sequence_values: RefCell<CachedValues>,
     /// The catalog changes of the running command, or `None` unless it has event triggers.
     pub catalog_changes: RefCell<Option<Vec<CatalogChange>>>,

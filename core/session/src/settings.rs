@@ -15,6 +15,7 @@
 //! Once assigned, a custom setting exists for the rest of the session, with an empty default.
 
 mod assignments;
+pub(crate) mod audit;
 mod changes;
 mod custom;
 mod definitions;
@@ -117,6 +118,7 @@ pub struct Settings {
     has_escapes_in_strings: bool,
     routing: RoutingSettings,
     tracking: TrackingSettings,
+    audit: audit::AuditSwitches,
     read_only: bool,
     is_read_committed: bool,
     is_repeatable_read: bool,
@@ -256,6 +258,7 @@ impl Settings {
             has_escapes_in_strings: false,
             routing: RoutingSettings::default(),
             tracking: TrackingSettings::DEFAULT,
+            audit: audit::AuditSwitches::DEFAULT,
             read_only: false,
             is_read_committed: false,
             is_repeatable_read: false,
@@ -375,6 +378,7 @@ impl Settings {
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
         let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
         self.check_format(SETTINGS[at].name)?;
+        audit::check_value(SETTINGS[at].name, &value)?;
         let is_allowed =
             || value == NO_ROLE || value == self.user || Some(&value) == self.allowed_role.as_ref();
         if SETTINGS[at].name == "role" && !is_allowed() {

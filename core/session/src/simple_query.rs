@@ -93,6 +93,7 @@ impl<E: Engine> Session<E> {
         };
         self.check_standalone(&prepared, !is_last, "cannot run inside a transaction block")?;
         self.enter_transaction(&prepared, is_last).await?;
+        self.audit_statement(&prepared, text, None);
         let timing = self.start_timing(&prepared);
         let tag = self.run_replanning(text, &prepared, &constants).await;
         let result = match tag {

@@ -15,6 +15,7 @@ use basalt_runtime::Mono;
 use crate::engine::Engine;
 use crate::message_loop::Session;
 use crate::output_queue::CommitBarrier;
+use crate::statement_audit;
 
 /// A client statement whose reply has been written, although perhaps not yet released.
 #[derive(Debug)]
@@ -58,6 +59,8 @@ impl<E: Engine> Session<E> {
         text: &str,
         result: &SqlResult<()>,
     ) {
+        let rows = result.is_ok().then_some(self.client.statement_rows);
+        statement_audit::end_client_statement(&*self.engine, &self.context, prepared, rows);
         // As in PostgreSQL, `EXECUTE` counts as the statement that it names, and `PREPARE` not at
         // all.
         let named;

@@ -45,7 +45,7 @@ use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono};
-use basalt_session::audit::LoginAttempt;
+use basalt_session::audit::{LoginAttempt, StatementReport};
 use basalt_session::runner;
 use basalt_session::{
     Admission, Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion,
@@ -206,6 +206,19 @@ impl StatementEngine for InstanceEngine {
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
         let state = &*self.instance.borrow();
         state.security.audit_rejection(&state.clients, context, sql, error);
+    }
+
+    fn audited_catalog(
+        &self,
+        context: &SessionContext,
+    ) -> Option<Arc<basalt_catalog::catalog::Catalog>> {
+        let state = self.instance.borrow();
+        Some(state.replicas.ring_for(context).ok()?.catalog.clone())
+    }
+
+    fn report_statement(&self, context: &SessionContext, report: StatementReport<'_>) {
+        let state = &*self.instance.borrow();
+        state.security.report_statement(&state.clients, context, report);
     }
 
     fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {

@@ -1,4 +1,5 @@
-//! The audit records of statements that change the schema, roles, privileges or parameters.
+//! The audit records of statements that change the schema, roles, privileges or parameters, and
+//! the output of the [statement audit](basalt_session::statement_audit).
 //!
 //! A statement is recorded on the instance that runs it, whether a client, a routine or a plugin
 //! has issued it.
@@ -9,7 +10,7 @@ use basalt_catalog::ddl::replication_request::{ReplicationRequest, SubscriptionC
 use basalt_parser::Stmt;
 use basalt_plan::{Plan, Prepared};
 use basalt_session::audit::{
-    AuditEvent, AuditOutcome, AuditRecord, PendingRecord, without_literals,
+    AuditEvent, AuditOutcome, AuditRecord, Issuer, PendingRecord, StatementReport, without_literals,
 };
 use basalt_session::{Call, SessionContext};
 
@@ -74,11 +75,19 @@ impl SecurityState {
         sql: &str,
         error: &SqlError,
     ) {
-        let Some(log) = &self.audit else { return };
         // In syntax that Basalt does not understand, a secret need not be a string constant.
         if matches!(error.state, SqlState::SyntaxError | SqlState::FeatureNotSupported) {
             return;
         }
+        if context.settings.borrow().logs_all_statements() && context.statement_time.is_none() {
+            let statement = &basalt_parser::normalize(sql);
+            self.report_statement(
+                clients,
+                context,
+                StatementReport::Logged { statement, parameters: None },
+            );
+        }
+        let Some(log) = &self.audit else { return };
         let Ok(Some(parsed)) = basalt_parser::parse_cached(sql) else { return };
         if let Stmt::Ddl(_)
         | Stmt::Definition(..)
@@ -87,6 +96,66 @@ impl SecurityState {
         | Stmt::Plugin(_) = parsed.stmt
         {
             log.write(&statement_record(clients, context, sql, Some(error)));
+        }
+    }
+
+    /// Writes `report`, which is about a statement of `context`. Audit entries go to the audit log if
+    /// there is one, and everything else to the server log.
+    pub fn report_statement(
+        &self,
+        clients: &Clients,
+        context: &SessionContext,
+        report: StatementReport<'_>,
+    ) {
+        let issuer = issuer(clients, context);
+        let Issuer { user, role, client, database, pid } = &issuer;
+        let (user, role, client, database) = (&**user, &**role, client.as_deref(), &**database);
+        let list = |values: &[Option<String>]| serde_json::json!(values).to_string();
+        match (report, &self.audit) {
+            (StatementReport::Audited(entry), Some(log)) => log.write_entry(&issuer, entry),
+            (StatementReport::Audited(entry), None) => tracing::info!(
+                audit_type = entry.audit_type,
+                statement_id = entry.statement_id,
+                substatement_id = entry.substatement_id,
+                class = entry.class.name(),
+                command = entry.command.as_str(),
+                object_type = entry.object.as_ref().map(|(kind, _)| *kind),
+                object_name = entry.object.as_ref().map(|(_, name)| name.as_str()),
+                pid,
+                user,
+                role,
+                client,
+                database,
+                rows = entry.rows,
+                query_id = entry.query_id,
+                statement = entry.statement.as_deref(),
+                parameters = entry.parameters.as_deref().map(list),
+                "audit"
+            ),
+            (StatementReport::Logged { statement, parameters }, _) => {
+                let parameters = parameters.map(list);
+                tracing::info!(
+                    pid,
+                    user,
+                    role,
+                    client,
+                    database,
+                    statement,
+                    parameters,
+                    "statement"
+                );
+            }
+            (StatementReport::LargeChange { query_id, statement, rows }, _) => tracing::info!(
+                rows,
+                pid,
+                user,
+                role,
+                client,
+                database,
+                query_id,
+                statement,
+                "a statement has changed many rows"
+            ),
         }
     }
 
@@ -112,16 +181,26 @@ fn statement_record(
     sql: &str,
     error: Option<&SqlError>,
 ) -> AuditRecord {
+    let Issuer { user, role, client, database, pid } = issuer(clients, context);
+    AuditRecord {
+        event: AuditEvent::Statement { role, text: without_literals(sql) },
+        outcome: AuditOutcome::of(error),
+        user: Some(user),
+        client,
+        database: Some(database),
+        pid,
+    }
+}
+
+fn issuer(clients: &Clients, context: &SessionContext) -> Issuer {
     let values = &context.values;
     let pid = Some(values.backend_pid).filter(|pid| *pid != 0);
     let session = pid.and_then(|pid| clients.session(pid.cast_unsigned()));
-    let (role, text) = (values.current_user.to_string(), without_literals(sql));
-    AuditRecord {
-        event: AuditEvent::Statement { role, text },
-        outcome: AuditOutcome::of(error),
-        user: Some(context.settings.borrow().login_user().to_owned()),
+    Issuer {
+        user: context.settings.borrow().login_user().to_owned(),
+        role: values.current_user.to_string(),
         client: session.and_then(|session| session.client_address()),
-        database: Some(values.database.to_string()),
+        database: values.database.to_string(),
         pid,
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use basalt_pgwire::client::{Client, ClientEvent, Login};
 use basalt_plugin_abi::protocol::{HttpResponse, decode, encode};
 use basalt_runtime::PluginExchange;
-use basalt_session::audit::{AuditEvent, AuditLog, AuditOutcome, AuditRecord};
+use basalt_session::audit::{AuditEntry, AuditEvent, AuditLog, AuditOutcome, AuditRecord, Issuer};
 use bytes::BytesMut;
 
 use super::*;
@@ -23,6 +23,10 @@ struct Records(RefCell<Vec<AuditRecord>>);
 impl AuditLog for Records {
     fn write(&self, record: &AuditRecord) {
         self.0.borrow_mut().push(record.clone());
+    }
+
+    fn write_entry(&self, _: &Issuer, entry: &AuditEntry) {
+        panic!("no statement audit has been requested: {entry:?}");
     }
 }
 

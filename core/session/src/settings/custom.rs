@@ -38,7 +38,7 @@ pub(super) fn check_custom_name(name: &str) -> SqlResult<()> {
 
 pub(super) fn is_custom(name: &str) -> bool {
     name.split_once('.').is_some_and(|(prefix, _)| {
-        !["plpgsql", "pg_stat_statements", "pg_trgm"]
+        !["plpgsql", "pg_stat_statements", "pg_trgm", "pgaudit"]
             .iter()
             .any(|known| known.eq_ignore_ascii_case(prefix))
     })

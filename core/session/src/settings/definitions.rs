@@ -1,12 +1,14 @@
 //! The definitions of the settings that clients commonly use, sorted by name. The remaining
 //! PostgreSQL settings are in `inert`.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 pub use basalt_catalog::roles::SUPERUSER_SETTINGS;
 use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_types::text_search::THRESHOLD_SETTINGS;
 
+use super::audit::AUDIT_SETTINGS;
 use super::ignored::INERT_SETTINGS;
 
 /// The type of a setting, which determines the values that it accepts.
@@ -90,7 +92,7 @@ pub const TRACK_UTILITY: &str = "pg_stat_statements.track_utility";
 /// The reported server version. Drivers parse the leading number, and the rest is informational.
 pub const SERVER_VERSION: &str = concat!("15.0 (Basalt ", env!("CARGO_PKG_VERSION"), ")");
 
-const fn row(
+pub(super) const fn row(
     name: &'static str,
     default: &'static str,
     kind: SettingKind,
@@ -108,7 +110,7 @@ const fn reported(
     Setting { name, default, kind, reported: true, description }
 }
 
-const fn int(min: i64, max: i64) -> SettingKind {
+pub(super) const fn int(min: i64, max: i64) -> SettingKind {
     SettingKind::Int { min, max, unit: Unit::None }
 }
 
@@ -126,12 +128,17 @@ const NO_EXTRA_CHECKS: SettingKind = SettingKind::Only { accepted: &["none"], ca
 
 /// Returns the index in [`SETTINGS`] of the setting with this exact name. Panics if there is none.
 pub fn position(name: &str) -> usize {
-    SETTINGS.iter().position(|s| s.name == name).expect("the setting is in the table")
+    static POSITIONS: LazyLock<BTreeMap<(usize, &str), usize>> = LazyLock::new(|| {
+        // The length comes first, so that most comparisons need not read the name.
+        SETTINGS.iter().enumerate().map(|(at, of)| ((of.name.len(), of.name), at)).collect()
+    });
+    let positions: &BTreeMap<(usize, &str), usize> = &POSITIONS;
+    *positions.get(&(name.len(), name)).expect("the setting is in the table")
 }
 
 /// All built-in settings, sorted by name.
 pub static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
-    let mut all = [COMMON_SETTINGS, INERT_SETTINGS].concat();
+    let mut all = [COMMON_SETTINGS, AUDIT_SETTINGS, INERT_SETTINGS].concat();
     all.sort_by_key(|setting| setting.name.to_lowercase());
     all
 });
@@ -289,7 +296,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "log_statement",
         "none",
         SettingKind::Enum(&["none", "ddl", "mod", "all"]),
-        "Not used: see the server's log settings.",
+        "Which statements are written to the server log.",
     ),
     row(
         "maintenance_work_mem",

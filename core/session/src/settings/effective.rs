@@ -199,5 +199,6 @@ impl Settings {
         self.encoding = encoding;
         self.refresh_replica_settings();
         self.refresh_tracking();
+        self.refresh_audit();
     }
 }

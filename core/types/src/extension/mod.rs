@@ -66,6 +66,7 @@ extensions! {
     #[since(4)] TsmSystemRows = 13: Manifest::new("tsm_system_rows", "1.0", "samples with a given number of rows"),
     #[since(4)] Pgstattuple = 14: Manifest::new("pgstattuple", "1.5", "sizes of tables and of their rows").untrusted(),
     #[since(4)] Vector = 15: vector::MANIFEST,
+    #[since(5)] Pgaudit = 16: Manifest::new("pgaudit", "1.7", "audit of statements").untrusted(),
 }
 
 const STATEMENT_STATISTICS: Manifest = Manifest {

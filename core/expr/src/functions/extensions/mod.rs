@@ -40,6 +40,7 @@ pub(crate) fn module(extension: Extension) -> &'static Module {
         Extension::BtreeGin
         | Extension::BtreeGist
         | Extension::Bloom
+        | Extension::Pgaudit
         | Extension::TsmSystemRows => &Module::EMPTY,
     }
 }
