@@ -303,8 +303,10 @@ impl Instance {
         upgrade::advance(&self.state);
         crate::migrations::advance(&self.state);
         crate::analyze::refresh::advance(&self.state);
+        crate::background::check_clock(&self.state, &mut self.state.borrow_mut());
         crate::expiry::advance(&self.state);
         crate::follower::mirror::advance(&self.state);
+        crate::cron::advance(&self.state);
         crate::catalog_lease::advance(&mut self.state.borrow_mut());
         readiness::advance(&self.state);
         crate::notify::advance(&self.state);

@@ -43,6 +43,7 @@
 mod advisory;
 mod analyze;
 mod atomic_file;
+mod background;
 mod backup_service;
 mod call;
 mod catalog_lease;
@@ -50,6 +51,7 @@ mod clients;
 mod cluster_clock;
 mod cold;
 pub mod config;
+mod cron;
 mod ddl;
 mod deadline;
 mod diagnostics;

@@ -157,6 +157,7 @@ fn recipe_for(name: &str) -> Recipe {
         "ConfirmSentPosition" => &[Feed],
         "CommitAbandonedTransactionId" => &[Outbox, Replicated, Buggify],
         "ExpireRenewedRow" => &[Expiry, Paced],
+        "ForgetJobOccasion" => &[Expiry],
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
         "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Mistakes],

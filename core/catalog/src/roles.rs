@@ -163,6 +163,7 @@ pub const HISTORY_SETTING: &str = "allow_reading_history";
 pub const SUPERUSER_SETTINGS: &[&str] = &[
     HISTORY_SETTING,
     MEMORY_LIMIT_SETTING,
+    basalt_types::extension::cron::LAUNCH_SETTING,
     "log_min_changed_rows",
     "log_min_duration_statement",
     "log_statement",

@@ -24,6 +24,7 @@ use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 use crate::expiry_activity::ExpiryActivity;
 use crate::history::TableHistory;
+use crate::job_activity::JobActivity;
 use crate::replication_activity::ReplicationActivity;
 use crate::rewrite_progress::RewriteProgress;
 use crate::statistics::Statistics;
@@ -66,6 +67,7 @@ pub struct Activity {
     pub rewrites: Vec<RewriteProgress>,
     /// The history of the tables of which the reporting leaders have a share.
     pub history: BTreeMap<TableId, TableHistory>,
+    pub jobs: JobActivity,
     /// The reporting instances that lead a replica set. It is empty before
     /// [`Activity::LEADERS_FORMAT`].
     pub leaders: BTreeMap<GroupId, InstanceId>,
@@ -252,6 +254,7 @@ pub static EMPTY: Activity = Activity {
     expiry: ExpiryActivity::EMPTY,
     rewrites: Vec::new(),
     history: BTreeMap::new(),
+    jobs: JobActivity::EMPTY,
     leaders: BTreeMap::new(),
     writes: BTreeMap::new(),
 };
@@ -454,6 +457,8 @@ wire_struct!(Activity {
     leaders,
     #[since(5)]
     writes,
+    #[since(5)]
+    jobs,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -567,6 +572,7 @@ impl Activity {
         for (table, history) in other.history {
             self.history.entry(table).and_modify(|known| known.add(history)).or_insert(history);
         }
+        self.jobs.merge(other.jobs);
         self.leaders.extend(other.leaders);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();

@@ -10,7 +10,7 @@ use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::replication::{ReplicationChange, SubscriptionDef};
 use uuid::Uuid;
 
-use crate::expiry_pause::PauseCause;
+use crate::background_pause::PauseCause;
 use crate::ring::{Applied, RingState};
 
 impl RingState {
@@ -24,7 +24,7 @@ impl RingState {
         let is_first = cluster.uuid != uuid;
         (cluster.uuid, cluster.name) = (uuid, name.to_owned());
         if is_first && self.format() >= RingState::DETACHMENT_FORMAT {
-            self.pause_expiry(PauseCause::Clone);
+            self.pause_background_work(PauseCause::Clone);
             self.slots.forget_consumers();
             self.disconnect_subscriptions();
         }

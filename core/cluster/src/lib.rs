@@ -31,8 +31,8 @@
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
-//! | [`expiry_activity`], [`expiry_pause`] | the progress of row expiry, and its pause |
 //! | [`history`] | how far back the past of a table can be read |
+//! | [`expiry_activity`], [`job_activity`], [`background_pause`] | the progress of row expiry and of scheduled jobs, and their pause |
 //! | [`statistics`] | the statistics of statements and of hot buckets |
 //! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
 //! | `testing` | test fixtures |
@@ -51,6 +51,7 @@
 
 pub mod activity;
 pub mod admin;
+pub mod background_pause;
 pub mod bucket_moves;
 pub mod bucket_owners;
 pub mod catalog_history;
@@ -58,12 +59,12 @@ mod detachment;
 pub mod draft;
 pub mod draft_registry;
 pub mod expiry_activity;
-pub mod expiry_pause;
 pub mod feed_position;
 pub mod governor;
 pub mod health;
 pub mod history;
 pub mod homes;
+pub mod job_activity;
 mod live_copy;
 pub mod load;
 mod lost_replicasets;

@@ -4,6 +4,7 @@
 //! are set, so reading a value cannot fail.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::datetime::zone::TimeZone;
 
 use crate::topology::FailureDomain;
 
@@ -19,6 +20,7 @@ pub enum ValueKind {
     Choice(&'static [&'static str]),
     /// The value of a failure domain's key in lowercase, or the empty string for none.
     DomainLabel,
+    TimeZone,
 }
 
 /// The definition of a configuration parameter.
@@ -61,11 +63,15 @@ pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 /// The megabytes per second at which an instance receives a snapshot or sends buckets. 0 is no
 /// limit.
 pub const COPY_RATE_LIMIT: &str = "copy_rate_limit";
+/// Whether scheduled jobs start, or [why](crate::background_pause) they do not.
+pub const LAUNCH_JOBS: &str = basalt_types::extension::cron::LAUNCH_SETTING;
+/// The time zone of the schedules of jobs.
+pub const JOB_TIME_ZONE: &str = "cron.timezone";
 /// The placement of new tables that declare none: `sharded`, or in their database's `home`.
 pub const DEFAULT_PLACEMENT: &str = "default_placement";
 /// Whether a replica set with a witness accepts writes while it cannot store them twice.
 pub const DEGRADED_WRITES: &str = "degraded_writes";
-/// Whether, and [why](crate::expiry_pause), no expired rows are deleted.
+/// Whether, and [why](crate::background_pause), no expired rows are deleted.
 pub const EXPIRY_PAUSED: &str = basalt_types::schema::Expiry::PAUSED;
 /// The megabytes of changes that a replica set keeps for replication slots before it invalidates
 /// the slowest.
@@ -100,7 +106,7 @@ pub(crate) static HOME_LEADER_SESSIONS: Parameter =
     parameter("home_leader_sessions", ValueKind::Number(0, 1_000_000), "8", "");
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 27] = [
+pub static PARAMETERS: &[Parameter] = &[
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -149,6 +155,13 @@ pub static PARAMETERS: [Parameter; 27] = [
         "0",
         "Megabytes per second at which an instance receives a snapshot or sends buckets; 0 disables the limit.",
     ),
+    parameter(
+        LAUNCH_JOBS,
+        ValueKind::Choice(&["on", "off", "restore", "clone", "clock"]),
+        "on",
+        "Stops scheduled jobs from starting unless it is on. A restore, a clone and a jump of the clock set it to name the cause.",
+    ),
+    parameter(JOB_TIME_ZONE, ValueKind::TimeZone, "UTC", "Time zone of the schedules of jobs."),
     parameter(
         DEFAULT_PLACEMENT,
         ValueKind::Choice(&["sharded", "home"]),
@@ -314,6 +327,9 @@ impl Parameter {
                 Ok(n) if (low..=high).contains(&n) => Some(n.to_string()),
                 _ => None,
             },
+            ValueKind::TimeZone => {
+                TimeZone::from_name(value.trim()).map(|zone| zone.name().to_owned())
+            }
             ValueKind::Milliseconds => milliseconds(&text).map(|ms| ms.to_string()),
             ValueKind::Choice(words) => words.contains(&text.as_str()).then_some(text),
             ValueKind::DomainLabel => {
@@ -328,6 +344,7 @@ impl Parameter {
             .with_hint(match self.kind {
                 ValueKind::Bool => "Use true or false.".to_owned(),
                 ValueKind::Choice(words) => format!("Use {}.", words.join(" or ")),
+                ValueKind::TimeZone => "Use a name from pg_timezone_names.".to_owned(),
                 ValueKind::DomainLabel => {
                     "Use the value of a failure domain, such as dc1 for dc=dc1.".to_owned()
                 }

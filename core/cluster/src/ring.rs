@@ -424,7 +424,7 @@ impl RingState {
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
             RingEntry::Slot(entry) => {
                 if *entry == SlotEntry::FinishRestore && self.slots.restore.is_some() {
-                    self.pause_expiry_after_restore();
+                    self.pause_after_restore();
                 }
                 let format = self.format();
                 self.slots.apply(self.applied, entry, &self.catalog, format).map(done_if)
@@ -944,6 +944,9 @@ impl RingState {
         }
         if key == parameters::MIRROR_LOAD_MIN {
             self.format().check_feature(crate::health::MirrorSummary::FORMAT, key)?;
+        }
+        if [parameters::LAUNCH_JOBS, parameters::JOB_TIME_ZONE].contains(&key) {
+            self.format().check_feature(FormatVersion(5), key)?;
         }
         if [parameters::BALANCE_LOAD_MIN, parameters::BALANCE_LOAD_PERIOD].contains(&key) {
             self.format().check_feature(BucketMove::FORMAT, "load balancing")?;

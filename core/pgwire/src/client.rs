@@ -300,6 +300,15 @@ impl Client {
         std::mem::take(&mut self.copy_in_requested)
     }
 
+    /// Forgets the rows and notices of the reply that is arriving, so that its size does not matter.
+    pub fn discard_rows(&mut self) {
+        self.reply.notices.clear();
+        for result in &mut self.reply.results {
+            result.rows.clear();
+            result.copy_out.iter_mut().for_each(Vec::clear);
+        }
+    }
+
     /// Processes bytes received from the server, and appends any authentication responses to `out`.
     /// After an error, such as a protocol violation, the connection is unusable.
     pub fn receive(&mut self, bytes: Bytes, out: &mut BytesMut) -> SqlResult<()> {

@@ -24,7 +24,8 @@ pub struct Ddl {
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
     /// The statements that afterward rebuild indexes, for `REINDEX` of several tables or for a
-    /// replaced function. Each runs as the given role, which has the rights of its table's owner.
+    /// replaced function, or that create the objects of an extension. Each runs as the given role,
+    /// which has the rights of its table's owner.
     pub rebuilds: Vec<(UserId, String)>,
     /// The statements within `CREATE SCHEMA`, which afterward run in the new schema as its owner.
     pub schema_elements: Vec<String>,

@@ -95,6 +95,8 @@ canaries! {
     CommitAbandonedTransactionId => "visibility",
     /// A row that a scan has found expired is deleted without another test.
     ExpireRenewedRow => "invariants",
+    /// The claim of a scheduled run does not record its occasion.
+    ForgetJobOccasion => "invariants",
     /// A leader switches its replica set to its newest format before the upgrade is finalized.
     SwitchFormatEarly => "upgrade",
     /// An in-doubt transaction is never resolved after its coordinator fails.

@@ -2,6 +2,7 @@
 //! sessions.
 
 pub mod assignment;
+pub mod internal;
 pub mod state;
 
 use std::rc::Rc;
@@ -177,6 +178,14 @@ impl Clients {
             let Some(handle) = self.open.get(&conn) else { continue };
             let flush = handle.drain();
             flush.errors.into_iter().for_each(|error| sessions.count_error(error));
+            if let Some(output) = self.internal.get_mut(&conn) {
+                output.chunks.push(flush.bytes);
+                output.is_closed |= flush.close;
+                if let Some(reader) = output.reader.take() {
+                    reader.resolve(());
+                }
+                continue;
+            }
             if !flush.bytes.is_empty() {
                 env.effects.push(Effect::Write { conn, bytes: flush.bytes });
             }

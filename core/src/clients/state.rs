@@ -6,7 +6,7 @@ use std::rc::Rc;
 use basalt_base::{ConnId, SqlError};
 use basalt_cluster::activity::Backend;
 use basalt_pgwire::{CancelKey, Connection};
-use basalt_runtime::Mono;
+use basalt_runtime::{Mono, Resolver};
 use basalt_session::{Notification, SessionCounters, SessionHandle, Sessions};
 
 /// The open and rejected client connections of an instance.
@@ -14,6 +14,10 @@ use basalt_session::{Notification, SessionCounters, SessionHandle, Sessions};
 pub struct Clients {
     pub(super) sessions: Option<Rc<Sessions>>,
     pub(super) open: BTreeMap<ConnId, SessionHandle>,
+    /// The output of those in `open` that the instance has [opened itself](super::internal).
+    pub(super) internal: BTreeMap<ConnId, InternalOutput>,
+    /// The number of such connections so far.
+    pub(super) internal_count: u64,
     pub(super) rejected: BTreeMap<ConnId, RejectedClient>,
     /// Whether the instance is stopping, so that it accepts no clients and closes idle sessions.
     pub(super) is_draining: bool,
@@ -23,7 +27,21 @@ pub struct Clients {
     pub(super) to_flush: Vec<ConnId>,
 }
 
+/// The unread output of an internal connection.
+#[derive(Debug, Default)]
+pub struct InternalOutput {
+    pub(super) chunks: Vec<bytes::Bytes>,
+    pub(super) is_closed: bool,
+    /// The task that waits for either.
+    pub(super) reader: Option<Resolver<()>>,
+}
+
 impl Clients {
+    /// Returns whether the instance has opened the connection `conn` itself.
+    pub fn is_internal(&self, conn: ConnId) -> bool {
+        self.internal.contains_key(&conn)
+    }
+
     pub fn flushed(&mut self, conn: ConnId, bytes: usize) {
         if let Some(handle) = self.open.get(&conn) {
             handle.flushed(bytes);

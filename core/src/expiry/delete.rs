@@ -12,12 +12,12 @@ use basalt_catalog::ddl::expiry_text;
 use basalt_exec::{NullSink, SqlRunner};
 use basalt_plan::Prepared;
 use basalt_routine::{RoutineContext, RoutineEngine};
-use basalt_session::settings::{LoginInfo, Settings};
-use basalt_session::{SessionContext, session_values};
+use basalt_session::SessionContext;
 use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
-use super::task::{Task, is_transient};
+use super::task::Task;
+use crate::background::{self, is_transient};
 
 /// The number of rows, and the time, after which a transaction commits.
 const BATCH_ROWS: usize = 256;
@@ -46,21 +46,10 @@ pub fn open_session(
         .chain(ancestors)
         .find(|table| table.constraints.expiry.as_ref().is_some_and(|expiry| !expiry.is_inherited));
     let owner = declaring.ok_or_else(SqlError::table_changed)?.owner;
-    let (user, superuser): (Arc<str>, _) =
-        (catalog.users.name(owner).into(), catalog.is_superuser(owner));
-    let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
-    for (name, value) in catalog.users.defaults.for_session(owner, database) {
-        if name.contains('.') || INHERITED_SETTINGS.contains(&name.to_lowercase().as_str()) {
-            // As at a login, a default that is no longer valid is ignored.
-            drop(settings.set_startup(&name, &value));
-        }
-    }
-    settings.set_locale(databases.locale(database));
-    let mut values = session_values(&user, 0, settings.text_style());
-    values.database = databases.name(database).into();
-    let memory = engine.detached_budget(&catalog, owner, &user);
-    let session = SessionContext::detached(owner, values, settings, memory);
-    Ok((table.clone(), SessionContext { superuser, database, ..session }))
+    let is_inherited = |name: &str| {
+        name.contains('.') || INHERITED_SETTINGS.contains(&name.to_lowercase().as_str())
+    };
+    Ok((table.clone(), background::open_session(engine, owner, database, is_inherited)?))
 }
 
 /// The deletion of rows from one version of a table.

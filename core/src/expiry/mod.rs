@@ -38,10 +38,10 @@ use self::delete::Deleter;
 use self::scan::ExpiryScan;
 use self::state::{Pass, TableExpiry};
 use self::task::{STATEMENT_TIMEOUT, Task};
+use crate::background;
 use crate::engine::InstanceEngine;
 use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
-use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -62,7 +62,6 @@ const TASK_DURATION: Duration = Duration::from_millis(250);
 /// Starts the steps that are due, and interrupts those that must end.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    pause::check_clock(instance, state);
     update_tables(state);
     let (expiry, now) = (&mut state.expiry, state.env.now.mono);
     for (id, (interrupt, deadline)) in &expiry.running {
@@ -103,22 +102,6 @@ fn finish(state: &mut State, id: TableId) {
     state.expiry.next_due = state.env.now.mono;
 }
 
-/// Returns whether this instance may delete expired rows. A live copy gets the deletions of its
-/// source, and a clock that the cluster has not confirmed could be days ahead. A clone is
-/// paused only when its ring gets its identity.
-fn may_delete(state: &State) -> bool {
-    let Some(ring) = &state.replicas.ring else { return false };
-    let own = state.env.identity.as_ref().map(|identity| identity.cluster);
-    state.env.phase == Phase::Running
-        && state.replicas.caught_up
-        && state.replicas.leads_own_group()
-        && state.env.clock.is_agreed()
-        && !ring.state.is_read_only()
-        && ring.state.slots.restore.is_none()
-        && !ring.state.follows_source()
-        && ring.state.cluster.as_ref().map(|cluster| cluster.uuid) == own
-}
-
 /// Returns whether this replica set deletes rows of `table`. One copy of a global table is enough.
 fn is_responsible(state: &State, table: &TableDef) -> bool {
     let (map, own) = (&state.replicas.bucket_map, state.replicas.own_group());
@@ -131,7 +114,7 @@ fn is_responsible(state: &State, table: &TableDef) -> bool {
 
 /// Derives the list of tables from the catalog and the owners of the buckets, if they have changed.
 fn update_tables(state: &mut State) {
-    let source = may_delete(state)
+    let source = background::may_run(state)
         .then(|| (state.replicas.catalog_version(), state.replicas.bucket_map.ring_index()));
     let now = state.env.now.mono;
     if state.expiry.derived_from == source || source.is_some() && now < state.expiry.next_update {
@@ -196,7 +179,7 @@ impl Task<'_> {
             return Ok(PAUSE_MIN);
         }
         // This time precedes any jump that the check for a pause has missed.
-        let checked = self.instance.borrow().expiry.checked_time.ok_or_else(starting)?;
+        let checked = self.instance.borrow().background.checked_time.ok_or_else(starting)?;
         let time = checked.wall.since_2000();
         RoutineContext::run(&engine, self.interrupt, session, |context| {
             context.apply_settings();

@@ -8,7 +8,7 @@ use basalt_base::{CatalogVersion, LogIndex, TableId};
 use basalt_catalog::databases::Databases;
 use basalt_cluster::expiry_activity::ExpiryProgress;
 use basalt_exec::ScanPosition;
-use basalt_runtime::{Mono, Now};
+use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 
 /// The row expiry on one instance. It has tables only while the instance leads its replica set.
@@ -26,10 +26,6 @@ pub struct ExpiryState {
     pub(super) running: BTreeMap<TableId, (Rc<Interrupt>, Mono)>,
     /// The time before which no table is due.
     pub(super) next_due: Mono,
-    /// The clocks at the last check for a jump, or `None` until the cluster's time is known.
-    pub(super) checked_time: Option<Now>,
-    /// Whether the cluster's time has jumped ahead, and the ring may not have the pause yet.
-    pub(super) has_unrecorded_jump: bool,
 }
 
 /// The expiry of the local rows of one table.

@@ -3,11 +3,12 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, InterruptReason};
 
 use super::state::TableExpiry;
+use crate::background::is_transient;
 use crate::state::InstanceHandle;
 
 /// The time after which a statement is canceled, such as one whose trigger does not return.
@@ -61,12 +62,4 @@ impl Task<'_> {
             );
         }
     }
-}
-
-/// Returns whether `error` goes away without an operator's action.
-pub fn is_transient(error: &SqlError) -> bool {
-    let is_unavailable = matches!(&error.state.code()[..2], "08" | "40" | "57");
-    is_unavailable && error.state != SqlState::QueryCanceled && !error.fields.is_raised
-        || error.state == SqlState::LockNotAvailable
-        || error.retry_reason.is_some()
 }

@@ -192,6 +192,7 @@ impl State {
             in_doubt: health::in_doubt_transactions(self).take(IN_DOUBT_REPORTED_MAX).collect(),
             expiry: expiry_activity(self),
             history: self.table_histories(),
+            jobs: self.cron.activity(),
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table

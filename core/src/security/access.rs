@@ -67,6 +67,9 @@ pub async fn choose_method(
     if attempt.channel != LoginChannel::AdminSocket {
         crate::catalog_lease::wait_for_login(instance).await?;
     }
+    if instance.borrow().clients.is_internal(conn) {
+        return Ok(Admission { method: basalt_session::LoginMethod::Trust, database: None });
+    }
     if instance.borrow().security.rules.is_none() {
         return Ok(Admission::without_rules(attempt.channel));
     }

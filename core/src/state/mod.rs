@@ -42,10 +42,12 @@ use bytes::Bytes;
 use self::blocked_tasks::BlockedTasks;
 use crate::advisory::state::AdvisoryState;
 use crate::analyze::state::AnalyzeState;
+use crate::background::state::BackgroundState;
 use crate::backup_service::state::LiveCopyState;
 use crate::catalog_lease::state::CatalogLease;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
+use crate::cron::state::CronState;
 use crate::ddl::state::{DecisionState, SchemaSyncState};
 use crate::disk_space::state::DiskSpace;
 use crate::env::Env;
@@ -166,7 +168,9 @@ pub struct State {
     pub txn: TxnState,
     pub schema_sync: SchemaSyncState,
     pub analyze: AnalyzeState,
+    pub background: BackgroundState,
     pub expiry: ExpiryState,
+    pub cron: CronState,
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
@@ -223,7 +227,9 @@ impl State {
             txn: TxnState::default(),
             schema_sync: SchemaSyncState::default(),
             analyze: AnalyzeState::default(),
+            background: BackgroundState::default(),
             expiry: ExpiryState::default(),
+            cron: CronState::default(),
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),

@@ -478,7 +478,7 @@ fn properties(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn db_config(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
-    for parameter in &PARAMETERS {
+    for parameter in PARAMETERS {
         let own = view.ring.config.iter().filter(|((key, _), _)| key == parameter.name);
         let tier_overrides = own.filter(|((_, tier), _)| !tier.is_empty());
         let value = view.ring.config_value(parameter.name, "").unwrap_or_default();

@@ -54,11 +54,12 @@ fn render() -> String {
         }
     }
     out.push_str(PARAMETERS_INTRODUCTION);
-    for parameter in &PARAMETERS {
+    for parameter in PARAMETERS {
         let values = match parameter.kind {
             ValueKind::Bool => "Boolean".to_owned(),
             ValueKind::Milliseconds => "Milliseconds, or a duration such as `'2s'`".to_owned(),
             ValueKind::Choice(words) => format!("`{}`", words.join("` or `")),
+            ValueKind::TimeZone => "Time zone".to_owned(),
             ValueKind::DomainLabel => "A label".to_owned(),
             ValueKind::Number(min, max) => format!("{min} to {max}"),
         };

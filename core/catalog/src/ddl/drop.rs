@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::{IndexId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
-use basalt_types::extension::{Extension, ExtensionDef};
+use basalt_types::extension::{Extension, ExtensionDef, cron};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
@@ -372,8 +372,27 @@ impl<'a> Resolver<'a> {
             [one] => describe_extension(one.extension),
             _ => SEVERAL_OBJECTS.into(),
         };
-        let dropped = DropSet { extensions, ..DropSet::default() };
-        self.drop_with_dependents(dropped, &description, cascade, Vec::new())
+        let catalog = self.catalog;
+        let has_cron = extensions.iter().any(|def| def.extension == Extension::PgCron);
+        let mut dropped = DropSet { extensions, ..DropSet::default() };
+        if has_cron {
+            dropped.relations.extend(catalog.cron_relations());
+            dropped.functions.extend(catalog.cron_functions());
+            // The schema stays if a user has put other objects into it.
+            let functions = catalog.functions.iter().filter(|def| def.schema == cron::SCHEMA);
+            let is_emptied = catalog.tables.in_schema(cron::SCHEMA).count()
+                == dropped.relations.len()
+                && functions.count() == dropped.functions.len()
+                && catalog.types.in_schema(cron::SCHEMA).next().is_none()
+                && catalog.extensions.iter().all(|def| def.schema != cron::SCHEMA);
+            dropped.schemas.extend(
+                catalog.namespaces.get(cron::SCHEMA).filter(|_| is_emptied).map(|of| of.id),
+            );
+        }
+        let schemas = dropped.schemas.clone();
+        let mut ops = self.drop_with_dependents(dropped, &description, cascade, Vec::new())?;
+        ops.extend(schemas.into_iter().map(SchemaOp::DropNamespace));
+        Ok(ops)
     }
 
     /// Reports that the described `objects` are dropped together with `depends_on`.

@@ -172,6 +172,10 @@ impl<'a> Resolver<'a> {
     /// Checks that the schema of `def` exists and has no type or relation with the name of one of
     /// the extension's.
     fn check_extension_schema(&self, def: &ExtensionDef) -> SqlResult<()> {
+        if def.extension == Extension::PgCron && def.schema != "pg_catalog" {
+            let message = "extension \"pg_cron\" must be installed in schema \"pg_catalog\"";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
         if !namespaces::is_built_in(&def.schema) {
             self.catalog.namespaces.require(&def.schema)?;
         }

@@ -12,6 +12,7 @@ mod collations;
 mod comments;
 mod concurrent_indexes;
 mod constraints;
+mod cron;
 mod databases;
 mod definitions;
 mod dependencies;

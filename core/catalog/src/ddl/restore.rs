@@ -93,6 +93,7 @@ impl Resolver<'_> {
         let def = DatabaseDef { id, name: new.name.clone(), owner, ..original.clone() };
         let mut access = vec![AccessOp::PutAcl { object: AclObject::Database(id), acl }];
         access.extend(session_defaults(&view, id, &roles));
+        access.extend(super::cron::pause_copied_jobs(&objects, id));
         let objects = Arc::new(objects);
         let mut created = NewDatabase { def, objects, sources: BTreeMap::new(), access };
         let progress = self.add_progress_table(&mut created)?;

@@ -74,7 +74,8 @@ impl Resolver<'_> {
             let moved = redefined(&table, table.version, Some(&self.home(def.id)?));
             objects.tables.put(Arc::new(moved));
         }
-        Ok(NewDatabase { def, objects: Arc::new(objects), sources, access: Vec::new() })
+        let access = Vec::from_iter(super::cron::pause_copied_jobs(&objects, def.id));
+        Ok(NewDatabase { def, objects: Arc::new(objects), sources, access })
     }
 
     /// Returns copies of the objects of the database that `source` is the view of, in which `roles`

@@ -110,6 +110,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     add_load_alerts(view, &mut alerts);
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
+    alerts.extend(super::job_alerts::pause_alerts(ring));
     alerts.extend(outdated_index_alert(&view.ring.catalog));
     let unprotected = super::protection::unprotected_rows(view);
     alerts.extend(unprotected.map(|text| Alert::new(AlertSeverity::Risk, text)));
@@ -596,6 +597,7 @@ pub fn activity_alerts(
     let mut alerts = session_alerts(activity, catalog, now, normalize);
     alerts.extend(cold_storage_alerts(activity));
     alerts.extend(expiry_alerts(activity, catalog));
+    alerts.extend(super::job_alerts::failure_alerts(&activity.jobs, catalog));
     alerts.extend(subscription_alerts(activity, catalog));
     alerts
 }

@@ -5,6 +5,7 @@
 
 mod alerts;
 mod cluster_json;
+mod job_alerts;
 pub mod metrics;
 mod protection;
 mod session_alerts;

@@ -9,8 +9,12 @@ use super::Settings;
 /// The first format in which all instances know these settings.
 const SINCE: FormatVersion = FormatVersion(5);
 /// The names of the settings.
-const NEW_SETTINGS: &[&str] =
-    &[basalt_catalog::roles::HISTORY_SETTING, "log_min_changed_rows", "pgaudit.log", "pgaudit.role"];
+const NEW_SETTINGS: &[&str] = &[
+    basalt_catalog::roles::HISTORY_SETTING,
+    "log_min_changed_rows",
+    "pgaudit.log",
+    "pgaudit.role",
+];
 
 impl Settings {
     /// Returns the format that restricts the values of the settings.

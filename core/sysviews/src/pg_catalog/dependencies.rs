@@ -115,6 +115,15 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             all.add(Address::new(class, oid), Address::new(PG_EXTENSION, def.oid), 'e');
         }
     }
+    if let Some(def) = catalog.extension(Extension::PgCron) {
+        let schema = catalog.namespaces.get(basalt_types::extension::cron::SCHEMA);
+        let members = (catalog.cron_relations().map(|table| Address::new(PG_CLASS, table.id.0)))
+            .chain(catalog.cron_functions().map(|function| Address::new(PG_PROC, function.oid)))
+            .chain(schema.map(|schema| Address::new(PG_NAMESPACE, schema.id.0)));
+        for member in members {
+            all.add(member, Address::new(PG_EXTENSION, def.oid), 'e');
+        }
+    }
     let plpgsql = Address::new(PG_EXTENSION, basalt_catalog::ddl::PLPGSQL.2);
     all.add(Address::new(PG_LANGUAGE, PLPGSQL), plpgsql, 'e');
     for handler in PLPGSQL_HANDLERS {

@@ -6,7 +6,7 @@ use basalt_catalog::ddl::PLPGSQL;
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::function;
-use basalt_types::extension::Extension;
+use basalt_types::extension::{Extension, cron};
 use basalt_types::text_search::{Chain, Configuration, Dictionary, PARSER_OID, TokenKind};
 use basalt_types::{Datum, SqlType};
 
@@ -63,9 +63,10 @@ pub(super) fn member_name(oid: u32) -> Option<String> {
 pub(super) fn installed(view: &VirtualTableContext<'_>) -> Rows {
     let catalog = &view.ring.catalog;
     let row = |oid, name: &str, owner: u32, schema, version: &str| {
-        let (is_relocatable, version) = (Datum::Bool(name != PLPGSQL.0), text(version));
+        let (is_relocatable, version) = (Datum::Bool(is_relocatable(name)), text(version));
         let (oid, owner, schema) = (Datum::Oid(oid), Datum::Oid(owner), Datum::Oid(schema));
-        vec![oid, text(name), owner, schema, is_relocatable, version, Datum::Null, Datum::Null]
+        let [relations, conditions] = dumped_relations(catalog, name);
+        vec![oid, text(name), owner, schema, is_relocatable, version, relations, conditions]
     };
     let others = catalog.extensions.iter().map(|def| {
         let schema = schema_oid(catalog, &def.schema);
@@ -75,6 +76,22 @@ pub(super) fn installed(view: &VirtualTableContext<'_>) -> Rows {
         .into_iter()
         .chain(others)
         .collect()
+}
+
+fn is_relocatable(name: &str) -> bool {
+    name != PLPGSQL.0 && name != Extension::PgCron.name()
+}
+
+/// Returns `extconfig` and `extcondition`, which tell `pg_dump` to save the rows of an extension.
+fn dumped_relations(catalog: &Catalog, extension: &str) -> [Datum; 2] {
+    if extension != Extension::PgCron.name() {
+        return [Datum::Null, Datum::Null];
+    }
+    let dumped = || catalog.cron_relations().filter(|table| table.name != cron::PROGRESS_TABLE);
+    [
+        Datum::Array(dumped().map(|table| Datum::Oid(table.id.0)).collect()),
+        Datum::Array(dumped().map(|_| text("")).collect()),
+    ]
 }
 
 /// An extension that can be installed.
@@ -109,7 +126,7 @@ pub(super) fn available(view: &VirtualTableContext<'_>) -> Rows {
 /// Returns the rows of `pg_available_extension_versions`.
 pub(super) fn available_versions(view: &VirtualTableContext<'_>) -> Rows {
     let row = |of: Available| {
-        let is_relocatable = of.name != PLPGSQL.0;
+        let is_relocatable = is_relocatable(of.name);
         let mut row = vec![text(of.name), text(of.version)];
         let is_trusted = Extension::from_name(of.name).is_none_or(Extension::is_trusted);
         row.extend([of.is_installed, true, is_trusted, is_relocatable].map(Datum::Bool));

@@ -129,6 +129,7 @@ fn activity() -> ResponseKind {
         in_doubt: Vec::new(),
         expiry: Default::default(),
         history: [(TableId(16_384), history)].into(),
+        jobs: Default::default(),
         leaders: Default::default(),
         writes: Default::default(),
         cold: [(InstanceId(2), Default::default())].into(),

@@ -9,6 +9,7 @@
 //! [`SqlType`]. All other code finds an extension's objects through these tables.
 
 mod citext;
+pub mod cron;
 pub mod formula;
 mod hstore;
 pub mod intarray;
@@ -67,6 +68,7 @@ extensions! {
     #[since(4)] Pgstattuple = 14: Manifest::new("pgstattuple", "1.5", "sizes of tables and of their rows").untrusted(),
     #[since(4)] Vector = 15: vector::MANIFEST,
     #[since(5)] Pgaudit = 16: Manifest::new("pgaudit", "1.7", "audit of statements").untrusted(),
+    #[since(5)] PgCron = 17: Manifest::new("pg_cron", "1.6", "SQL commands that run on a schedule").untrusted(),
 }
 
 const STATEMENT_STATISTICS: Manifest = Manifest {

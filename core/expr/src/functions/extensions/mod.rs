@@ -2,6 +2,7 @@
 //! extension declares them in a [`Module`]. The OID of a function tells its extension.
 
 mod citext;
+mod cron;
 mod fuzzystrmatch;
 pub(crate) mod hstore;
 mod intarray;
@@ -36,6 +37,7 @@ pub(crate) fn module(extension: Extension) -> &'static Module {
         Extension::Intarray => &intarray::MODULE,
         Extension::Fuzzystrmatch => &fuzzystrmatch::MODULE,
         Extension::Pgstattuple => &pgstattuple::MODULE,
+        Extension::PgCron => &cron::MODULE,
         Extension::Vector => &vector::MODULE,
         Extension::BtreeGin
         | Extension::BtreeGist

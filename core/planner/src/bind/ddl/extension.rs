@@ -3,14 +3,19 @@
 use basalt_ast::QualifiedName;
 use basalt_base::SqlResult;
 use basalt_catalog::ddl::{DdlRequest, ExtensionRequest, PLPGSQL, undefined_extension};
-use basalt_parser::ExtensionStmt;
+use basalt_catalog::roles::ADMIN;
+use basalt_parser::{ExtensionStmt, split_statements};
 use basalt_plan::Ddl;
 use basalt_types::extension::Extension;
 
 use super::DdlBinder;
 
+/// The statements that create the tables and functions of `pg_cron`.
+const CRON_SCRIPT: &str = include_str!("pg_cron.sql");
+
 impl DdlBinder<'_, '_> {
     pub(super) fn extension_statement(&mut self, stmt: &ExtensionStmt) -> SqlResult<Ddl> {
+        let mut script = "";
         let (tag, request) = match stmt.clone() {
             ExtensionStmt::Create { name, schema, version, if_not_exists } => {
                 if let Some(extension) = Extension::from_name(&name) {
@@ -19,8 +24,13 @@ impl DdlBinder<'_, '_> {
                         .cluster_format
                         .check_feature(since, format_args!("extension {name}"))?;
                 }
+                let is_cron = name == Extension::PgCron.name();
+                if is_cron && self.extension_oid(&name).is_err() {
+                    script = CRON_SCRIPT;
+                }
                 let schema = match schema {
                     Some(schema) => schema,
+                    None if is_cron => "pg_catalog".to_owned(),
                     None if self.extension_oid(&name).is_ok() => String::new(),
                     None => self.default_creation_schema(&name)?,
                 };
@@ -39,7 +49,9 @@ impl DdlBinder<'_, '_> {
                 ("DROP EXTENSION", ExtensionRequest::Drop { names, if_exists, cascade })
             }
         };
-        Ok(Ddl::new(tag, DdlRequest::Extension(request)))
+        let rebuilds =
+            split_statements(script)?.map(|of| (ADMIN, script[of.range].to_owned())).collect();
+        Ok(Ddl { rebuilds, ..Ddl::new(tag, DdlRequest::Extension(request)) })
     }
 
     fn default_creation_schema(&self, name: &str) -> SqlResult<String> {
