@@ -35,3 +35,14 @@ impl CpuAffinity {
         Ok(sched_setaffinity(None, &self.0)?)
     }
 }
+
+/// Returns the cores on which this process may run, in ascending order. If a control group limits
+/// its CPU time, returns only as many as it can keep busy.
+///
+/// # Errors
+/// The error of the system call.
+pub fn usable_cores() -> io::Result<Vec<usize>> {
+    let CpuAffinity(allowed) = CpuAffinity::of_process()?;
+    let count = std::thread::available_parallelism()?.get();
+    Ok((0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).take(count).collect())
+}

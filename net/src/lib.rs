@@ -64,6 +64,7 @@ pub mod tokio_platform;
 pub mod wakeup;
 pub mod write_buffer;
 
+pub use affinity::usable_cores;
 pub use flight_recorder::{FlightRecorder, RecordingFile};
 pub use http::HttpAuth;
 pub use instance_thread::{InstanceThread, ThreadConfig};

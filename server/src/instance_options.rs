@@ -58,8 +58,9 @@ impl InstanceOptions {
 /// instance if that is not set.
 ///
 /// With several instances, instance `k` (from 0) adds `k` to each port and stores its data in
-/// `DIR/k`. If no peer is given, the other instances join through instance 0. Its PostgreSQL port
-/// is shared by all of them. The instances that have joined a cluster are peers of the others.
+/// `DIR/k`. An instance that has run alone in `DIR` stays there as instance 0, so no file ever
+/// moves. If no peer is given, the other instances join through instance 0. Its PostgreSQL port is
+/// shared by all of them. The instances that have joined a cluster are peers of the others.
 ///
 /// # Errors
 /// Fails if a port would exceed 65535.
@@ -70,22 +71,27 @@ pub fn for_server(
     let count = options.cores.len().max(1);
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
     let host = Host { machine: machine::detect(), has_tls: options.tls.is_some() };
-    let needs = Vec::from_iter((0..count).map(|k| needed_memory(&options.data_dir, k, count)));
+    let needs = Vec::from_iter((0..count).map(|k| needed_memory(options, k)));
     let defaults = machine::default_limits(host.machine, available_cores(), &needs);
     let limits = defaults.into_iter().map(|default| options.memory_bytes.unwrap_or(default));
     let configure = |(k, memory)| instance_options(options, k, host, memory, spin, secrets.clone());
     limits.enumerate().map(configure).collect()
 }
 
-/// Returns the directory of the instance `k` of `count`, if all of them together have `shared`.
-fn own_directory(shared: &Path, k: usize, count: usize) -> PathBuf {
-    if count > 1 { shared.join(k.to_string()) } else { shared.to_owned() }
+/// Returns whether the paths and the name of the instance `k` contain its number.
+fn is_numbered(options: &ServerOptions, k: usize) -> bool {
+    k > 0 || options.cores.len() > 1 && !holds_instance(&options.data_dir)
 }
 
-/// Returns the memory limit, in bytes, that the instance `k` of `count` has recorded as necessary
-/// for its data, or 0 if it has recorded none.
-fn needed_memory(data_dir: &Path, k: usize, count: usize) -> u64 {
-    let path = own_directory(data_dir, k, count).join(basalt_core::MEMORY_FILE);
+/// Returns the directory of the instance `k`, if all instances together have `shared`.
+fn own_directory(options: &ServerOptions, shared: &Path, k: usize) -> PathBuf {
+    if is_numbered(options, k) { shared.join(k.to_string()) } else { shared.to_owned() }
+}
+
+/// Returns the memory limit, in bytes, that the instance `k` has recorded as necessary for its
+/// data, or 0 if it has recorded none.
+fn needed_memory(options: &ServerOptions, k: usize) -> u64 {
+    let path = own_directory(options, &options.data_dir, k).join(basalt_core::MEMORY_FILE);
     std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
@@ -119,9 +125,9 @@ fn instance_options(
         None => client_address(&pg_listen, &address),
     };
     let http_listen = options.http_listen.with_port_offset(k)?;
-    let data_dir = own_directory(&options.data_dir, k, count);
+    let data_dir = own_directory(options, &options.data_dir, k);
     let admin_socket = match &options.admin_sock {
-        Some(path) if several => PathBuf::from(format!("{}.{k}", path.display())),
+        Some(path) if is_numbered(options, k) => PathBuf::from(format!("{}.{k}", path.display())),
         Some(path) => path.clone(),
         None => data_dir.join("admin.sock"),
     };
@@ -134,7 +140,7 @@ fn instance_options(
         .collect::<Result<Vec<String>>>()?;
     let is_first_start = !holds_instance(&data_dir);
     for other in (0..count).filter(|other| *other != k) {
-        let is_member = holds_instance(&options.data_dir.join(other.to_string()));
+        let is_member = holds_instance(&own_directory(options, &options.data_dir, other));
         // An instance without data must not bootstrap beside the members of a cluster. And members
         // have no other way to find each other after the process has changed its address.
         let is_peer =
@@ -144,7 +150,7 @@ fn instance_options(
             peers.push(sibling);
         }
     }
-    let instance_name = options.instance_name.as_ref().map(|name| match several {
+    let instance_name = options.instance_name.as_ref().map(|name| match is_numbered(options, k) {
         true => format!("{name}_{k}"),
         false => name.clone(),
     });
@@ -195,7 +201,7 @@ fn instance_options(
     Ok(InstanceOptions {
         number: k,
         data_dir,
-        wal_dir: options.wal_dir.as_ref().map(|shared| own_directory(shared, k, count)),
+        wal_dir: options.wal_dir.as_ref().map(|shared| own_directory(options, shared, k)),
         address,
         core: options.cores.get(k).copied(),
         share_dir: options.share_dir.clone(),
@@ -255,9 +261,8 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
 /// Checks the data directory before anything, such as the copy of the cluster secret, is written.
 ///
 /// # Errors
-/// Fails if release 0.1 has written it. Also fails if it has the single-instance layout and several
-/// instances are requested, or the reverse, or if it has more instances than are requested, because
-/// the existing data would not be found.
+/// Fails if release 0.1 has written it. Also fails if it has an instance that the server would not
+/// run, because its rows would be unavailable.
 pub fn check_data_directory(options: &ServerOptions) -> Result<()> {
     let identity = instance_directories(&options.data_dir)
         .find_map(|directory| std::fs::read(directory.join(basalt_core::IDENTITY_FILE)).ok());
@@ -290,19 +295,19 @@ fn holds_member(directory: &Path) -> bool {
 
 fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
     let dir_name = data_dir.display();
-    if holds_instance(data_dir) {
-        // Numbered subdirectories are irrelevant when a single instance uses the top-level
-        // directory.
+    let is_alone = holds_instance(data_dir);
+    if is_alone && holds_instance(&data_dir.join("0")) {
+        // The numbered subdirectories belong to another server.
         if count == 1 {
             return Ok(());
         }
         bail!(
-            "data directory {dir_name} holds one instance, but --cores specifies {count}: start it with one \
-             core, or move its files into {dir_name}/0 to add instances"
+            "data directory {dir_name} holds one instance, and {dir_name}/0 another: move one of \
+             them elsewhere"
         );
     }
     let numbered = (0..INSTANCE_DIRS_MAX).find(|k| holds_instance(&data_dir.join(k.to_string())));
-    if let Some(k) = numbered.filter(|_| count == 1) {
+    if let Some(k) = numbered.filter(|_| count == 1 && !is_alone) {
         bail!(
             "data directory {dir_name} holds one instance per core (for example in {dir_name}/{k}): \
              use the same --cores as before, or --data-dir {dir_name}/{k} to run only that instance"
@@ -418,20 +423,33 @@ mod tests {
     }
 
     #[test]
-    fn mismatched_directory_layout_is_rejected() {
+    fn instance_that_has_run_alone_keeps_its_paths_and_is_never_left_without_the_others() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_str().unwrap().to_owned();
-        let start = |cores: &str| for_server(&options(&[("data-dir", &path), ("cores", cores)]));
-        for is_single in [true, false] {
-            let holder = directory.path().join(if is_single { "" } else { "1" });
-            assert!(start("0").is_ok() && start("0-1").is_ok(), "the directory is empty");
-            std::fs::create_dir_all(&holder).unwrap();
-            std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
-            assert_eq!((start("0").is_ok(), start("0-1").is_ok()), (is_single, !is_single));
-            let error = start(if is_single { "0-1" } else { "0" }).unwrap_err().to_string();
-            assert!(error.contains(&path) && error.contains("--cores"), "{error}");
-            std::fs::remove_file(holder.join(basalt_core::IDENTITY_FILE)).unwrap();
-        }
+        let start = |cores: &str| {
+            let named = [("wal-dir", "w"), ("instance-name", "i")];
+            for_server(&options(&[("data-dir", &path), ("cores", cores), named[0], named[1]]))
+        };
+        let identity =
+            |holder: &str| directory.path().join(holder).join(basalt_core::IDENTITY_FILE);
+        std::fs::write(identity(""), "x").unwrap();
+        let [first, second] = &start("0-1").unwrap()[..] else { panic!("two instances") };
+        assert_eq!(
+            [&first.data_dir, &second.data_dir],
+            [directory.path(), &directory.path().join("1")]
+        );
+        assert_eq!(
+            [first.wal_dir.clone(), second.wal_dir.clone()],
+            [Some("w".into()), Some("w/1".into())]
+        );
+        assert_eq!(first.instance.instance_name.as_deref(), Some("i"));
+
+        std::fs::create_dir(directory.path().join("1")).unwrap();
+        std::fs::write(identity("1"), "y").unwrap();
+        assert!(start("0").unwrap_err().to_string().contains("start with 2 cores"));
+        std::fs::remove_file(identity("")).unwrap();
+        let error = start("0").unwrap_err().to_string();
+        assert!(error.contains(&path) && error.contains("--cores"), "{error}");
     }
 
     #[test]

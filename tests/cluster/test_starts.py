@@ -108,6 +108,35 @@ def test_list_of_cores_is_shortened_only_after_an_expulsion():
         assert node.value("SELECT count(*) FROM t") == "100"
 
 
+def test_directory_of_one_core_starts_with_all_and_then_refuses_one(tmp_path):
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    cores = sorted(os.sched_getaffinity(0))[:2]
+    node.use_cores(cores)
+    alone = ["--wal-dir", str(tmp_path / "wal"), "--instance-name", "first"]
+    node.flags, node.instances = alone, 1
+    server, node.binary = node.binary, tmp_path / "basalt"
+    allowed = ",".join(map(str, cores))
+    node.binary.write_text(
+        f'#!/bin/sh\nexec taskset -c {allowed} {shlex.quote(str(server))} "$@"\n'
+    )
+    node.binary.chmod(0o755)
+    with cluster:
+        node.admin(FILL)
+        for _ in range(2):
+            node.stop()
+            node.flags, node.instances = [*alone, "--cores", "all"], len(cores)
+            node.start()
+            node.wait_ready()
+            cluster.wait_online(len(cores))
+            assert node.value("SELECT count(*) FROM t") == "100"
+        if len(cores) > 1:
+            node.stop()
+            node.flags = alone
+            node.start()
+            assert node.process.wait(10) == 1 and "start with 2 cores" in node.log.read_text()
+
+
 @pytest.mark.needs("unshare")
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs a mount namespace")
 def test_default_memory_still_holds_the_rows_when_a_core_is_added(tmp_path):
@@ -127,9 +156,6 @@ def test_default_memory_still_holds_the_rows_when_a_core_is_added(tmp_path):
         with psycopg.connect(node.url(), autocommit=True) as db:
             load_megabytes(db, 70)
         node.stop()
-        moved = node.directory.rename(node.directory.with_name("moved"))
-        node.directory.mkdir(0o700)
-        moved.rename(node.directory / "0")
         node.flags, node.instances = cores, 2
         node.start()
         node.wait_ready()

@@ -162,7 +162,8 @@ class Node:
 
     def admin(self, script):
         """Runs SQL as the superuser and returns the results as JSON text."""
-        first = self.directory / "0" if self.instances > 1 else self.directory
+        is_numbered = self.instances > 1 and not (self.directory / "identity").exists()
+        first = self.directory / "0" if is_numbered else self.directory
         return run(self.binary, "admin", first / "admin.sock", "-j", input=script, timeout=30)
 
     def value(self, query):

@@ -267,7 +267,9 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
     let groups = disk.list(SNAPSHOT_DIR).await?;
     data_dirs.extend(groups.into_iter().map(|group| format!("{SNAPSHOT_DIR}/{group}")));
     for dir in data_dirs {
-        let names = disk.list(&dir).await?;
+        let mut names = disk.list(&dir).await?;
+        // A separate WAL directory can have those of the process's other instances within it.
+        names.retain(|name| dir != WAL_DIR || !is_instance_number(name));
         files.extend(names.iter().map(|name| format!("{dir}/{name}")));
         dirs.extend((!names.is_empty()).then_some(dir));
     }
@@ -290,6 +292,12 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
         "older data was moved to {QUARANTINE_DIR}/; remove it when it is not needed"
     );
     Ok(())
+}
+
+/// Returns whether `name` is the position of an instance in its process. The name of a WAL segment
+/// is longer.
+fn is_instance_number(name: &str) -> bool {
+    name.len() <= 4 && name.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Generates the identity of the first instance of a new cluster.

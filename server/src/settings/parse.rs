@@ -109,14 +109,18 @@ pub fn size(text: &str) -> Result<u64> {
     }
 }
 
-/// Parses a list of CPU cores such as `0-3,6`. The result is sorted and has no duplicates.
+/// Parses a list of CPU cores such as `0-3,6`, or `all` for those that the process can use. The
+/// result is sorted and has no duplicates.
 pub fn cores(text: &str) -> Result<Vec<usize>> {
+    if text.trim().eq_ignore_ascii_case("all") {
+        return Ok(basalt_net::usable_cores()?);
+    }
     let mut cores = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (Ok(first), Ok(last)) = (first.trim().parse::<usize>(), last.trim().parse::<usize>())
         else {
-            bail!("{text:?} is not a list of cores; expected for example 0-3,6");
+            bail!("{text:?} is not a list of cores; expected all, or for example 0-3,6");
         };
         ensure!(first <= last && last < 4096, "{part:?} is not a range of cores");
         cores.extend(first..=last);

@@ -120,22 +120,6 @@ fn build_with_planted_bugs_logs_warning() {
 }
 
 #[test]
-fn multiple_cores_reject_single_instance_directory() {
-    let directory = tempfile::tempdir().unwrap();
-    let (server, _) = start(directory.path());
-    let (ok, _, message) = wait_until_ready(&directory.path().join("data/admin.sock"));
-    assert!(ok && server.stop("-TERM"), "{message}");
-    let flags =
-        on_free_ports(directory.path()).into_iter().chain(["--cores", "0,1"].map(str::to_owned));
-    let message = run_expecting_error(&flags.collect::<Vec<_>>());
-    assert!(
-        message.starts_with("data directory ") && message.contains("holds one instance"),
-        "{message}"
-    );
-    assert!(start(directory.path()).0.stop("-TERM"), "the data directory is still usable");
-}
-
-#[test]
 fn error_names_environment_variable() {
     let args = ["run"];
     let output = basalt(&args).env("BASALT_PG_LISTEN", "x").output().unwrap();
