@@ -104,7 +104,7 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
 }
 
 fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
-    json!({
+    let mut instance = json!({
         "id": i.id.0,
         "name": i.name,
         "uuid": i.uuid.to_string(),
@@ -122,7 +122,11 @@ fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
         "address": i.endpoints.peer,
         "pg_address": i.endpoints.pg,
         "http_address": i.endpoints.http,
-    })
+    });
+    if let Some((set, bytes)) = view.mirror_on(i) {
+        instance["mirror"] = json!({ "replicaset": set.name, "bytes": bytes });
+    }
+    instance
 }
 
 /// Renders an instance's memory usage, in bytes.

@@ -144,6 +144,13 @@ impl ClusterView<'_> {
         instance.is_online() && facts.is_some_and(|facts| facts.health.is_draining)
     }
 
+    /// Returns the replica set that `instance` mirrors, if any, and the mirror's size in bytes.
+    fn mirror_on(&self, instance: &Instance) -> Option<(&Replicaset, u64)> {
+        let facts = self.instances.get(&instance.id).filter(|facts| facts.reachable)?;
+        let mirror = facts.health.mirror.filter(|_| instance.is_online())?;
+        Some((self.ring.replicasets.get(&mirror.group)?, mirror.bytes))
+    }
+
     /// Returns the number of buckets that a replica set will own when rebalancing completes.
     /// Returns its current count if it does not take part in rebalancing.
     fn target_bucket_count(&self, set: &Replicaset) -> u64 {

@@ -38,6 +38,9 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity, normalize: Norma
     line("schema", schema(view));
     line("copies", protection::describe_copies(view));
     line("backup", protection::describe_backup(view));
+    if let Some(mirrors) = mirrors(view) {
+        line("mirrors", mirrors);
+    }
     let mut alerts = alerts::cluster_alerts(view);
     alerts.extend(alerts::blocked_move_alerts(view, activity));
     let (catalog, now) = (&view.ring.catalog, view.now.since_2000());
@@ -57,6 +60,21 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity, normalize: Norma
         );
     }
     sections.join("\n")
+}
+
+/// Formats the mirrors of each replica set, such as `3 of default_1 (120 MB each)`. Returns `None`
+/// if there are none.
+fn mirrors(view: &ClusterView<'_>) -> Option<String> {
+    let mut sizes: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for (set, bytes) in view.ring.instances.values().filter_map(|i| view.mirror_on(i)) {
+        sizes.entry(&set.name).or_default().push(bytes);
+    }
+    let describe = |(name, sizes): (&&str, &Vec<u64>)| {
+        let megabytes = sizes.iter().max().map_or(0, |bytes| bytes.div_ceil(1 << 20));
+        format!("{} of {name} ({megabytes} MB each)", sizes.len())
+    };
+    let listed: Vec<String> = sizes.iter().take(ROWS_MAX).map(describe).collect();
+    (!listed.is_empty()).then(|| listed.join(", "))
 }
 
 /// Formats the members' releases and the cluster's format, such as `0.2.0, format 2`.

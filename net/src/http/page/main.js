@@ -83,7 +83,7 @@ function showResources(members, activity) {
 
 function showInstance(instance, activity) {
   const healthy = isHealthy(instance),
-    { memory, lag, role } = instance;
+    { memory, mirror, lag, role } = instance;
   const statements = activity?.load[instance.id]?.statements.at(-1);
   const state = instance.is_joining
     ? span("tag warn", "joining")
@@ -110,6 +110,7 @@ function showInstance(instance, activity) {
     div(
       "row dim small number",
       span("", memory?.limit ? `${bytes(memory.held)} of ${bytes(memory.limit)}` : ""),
+      mirror ? span("nowrap", `mirrors ${mirror.replicaset} (${bytes(mirror.bytes)})`) : null,
       lag > LAG_MAX && span("nowrap warn", `lag: ${whole.format(lag)}`),
       span(
         "",
