@@ -149,6 +149,7 @@ features! {
     }
     Observers {
         FollowerReads "follower-reads" 45 [Replicated] "reads on followers";
+        Mirrors "mirrors" 60 [Homes Sharded] "reads on mirrors, which come and go with any load";
         ChangeOrder "change-order" 50 [Feed] "the kinds and the order of a transaction's changes";
         Backup "backup" 9 [] "backups to a failing store, restored in another topology";
         LiveCopy "live-copy" 6 [] "a second cluster that follows the first, and also crashes";
@@ -276,7 +277,9 @@ impl Feature {
             // The old format has no catalog leases, and a recovery can lose a revocation.
             (Upgrade | QuorumLoss, Revocations) => true,
             // The old format lacks the parameters, and a copy would inherit them.
-            (Upgrade | Backup | LiveCopy, HotSpots) => true,
+            (Upgrade | Backup | LiveCopy, HotSpots | Mirrors) => true,
+            // Only a whole home is mirrored, and only for sessions that prefer the leader.
+            (SpreadHome | FollowerReads, Mirrors) => true,
             // These expect their buckets to stay where they are.
             (Outage | QuorumLoss | SiteLoss, HotSpots) => true,
             // The intruder or the operator would take one of the connections.

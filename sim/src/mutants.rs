@@ -138,6 +138,8 @@ fn recipe_for(name: &str) -> Recipe {
     use Feature::*;
     Recipe::only(match name {
         "SkipReadIndex" | "ReadBeforeApplied" => &[Registers, FollowerReads],
+        "ServeStaleMirror" => &[Registers, Mirrors],
+        "ForgetMirrorReads" => &[Lists, Mirrors],
         "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
         "CommitUnvalidated" => &[Lists],
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],

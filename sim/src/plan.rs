@@ -400,6 +400,7 @@ impl Plan {
                 self.topology.tiers.contains(&NodeTier::Cold) && !self.has(Feature::TierOutage),
             ),
             (SetupOption::Homes, self.has(Feature::Homes)),
+            (SetupOption::Mirrors, self.has(Feature::Mirrors)),
             (SetupOption::SpreadHome, self.has(Feature::SpreadHome)),
             (
                 SetupOption::MovingBuckets,

@@ -29,6 +29,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         Verify,
         Controls,
         FollowerReads,
+        Mirrors,
         Backup,
         LiveCopy,
         Locks,

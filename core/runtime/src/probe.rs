@@ -16,7 +16,7 @@
 pub const PRESENT: bool = cfg!(feature = "canaries");
 
 /// Declares the canaries. Each entry gives a description of the bug, its name, and the checks that
-/// may detect it. A canary only shows that a check can fail, so each check has at most two.
+/// may detect it. A canary only shows that a check can fail, so each check has only a few.
 macro_rules! canaries {
     ($($(#[$doc:meta])* $name:ident => $check:literal,)*) => {
         /// A bug that the simulator can plant.

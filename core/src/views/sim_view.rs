@@ -549,7 +549,8 @@ impl Instance {
     /// A description of the inconsistency.
     pub fn check_stores(&self) -> Result<(), String> {
         let state = self.state.borrow();
-        state.replicas.shard.as_ref().map_or(Ok(()), |shard| shard.store.check())
+        let mut replicas = state.replicas.shard.iter().chain(state.replicas.following_mirror());
+        replicas.try_for_each(|replica| replica.store.check())
     }
 }
 

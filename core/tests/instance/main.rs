@@ -80,6 +80,7 @@ mod lost_wal_end;
 mod membership;
 mod memory_budgets;
 mod memory_limit;
+mod mirrors;
 mod missed_notifications;
 mod motions;
 mod name_resolution;

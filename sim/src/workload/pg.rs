@@ -380,6 +380,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET leader_domain = 'dc2'"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
         (SetupOption::Vacancies, "ALTER SYSTEM SET replication_factor = 9"),
+        (SetupOption::Mirrors, "ALTER SYSTEM SET mirror_load_min = 0"),
         (SetupOption::Events, notifications::SETUP),
         (SetupOption::Statistics, statistics::SETUP),
         (SetupOption::SpreadHome, "ALTER DATABASE basalt SET basalt.replicasets = 'all'"),

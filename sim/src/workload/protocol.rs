@@ -22,6 +22,8 @@ pub enum SetupOption {
     GlobalTables,
     /// Puts the tables that declare no placement into the home of their database.
     Homes,
+    /// Makes every instance mirror that home as soon as it has forwarded a read.
+    Mirrors,
     /// Spreads that home over all replica sets, while the clients start.
     SpreadHome,
     /// Puts some tables into the tier `cold`.

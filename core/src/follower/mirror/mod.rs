@@ -110,13 +110,16 @@ fn retire(state: &mut State, phase: MirrorPhase) {
 
 /// Runs one turn of the mirror's background work.
 fn maintain(state: &mut State) {
-    let readers = &mut state.followers.mirror;
+    let (now, readers) = (state.env.now.mono, &mut state.followers.mirror);
     readers.transactions.retain(|id, _| state.transactions.is_open(*id));
-    if readers.idle.as_ref().is_some_and(|(_, due)| *due <= state.env.now.mono) {
+    if readers.idle.as_ref().is_some_and(|(_, due)| *due <= now) {
         readers.wake();
     }
     let Some(phase) = state.replicas.mirror.as_ref().map(|mirror| mirror.phase) else { return };
-    if phase < MirrorPhase::Evicted && needs_memory(state) {
+    // The simulator's tables are too small to fill an instance.
+    let is_starved =
+        || basalt_runtime::buggify!("mirror: memory is short") && (now.0 >> 20).is_multiple_of(16);
+    if phase < MirrorPhase::Evicted && (needs_memory(state) || is_starved()) {
         basalt_runtime::sometimes!("mirror: evicted for lack of memory");
         retire(state, MirrorPhase::Evicted);
     }

@@ -33,11 +33,11 @@ use basalt_core::internals::{
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
     Body, BootId, ClockCorrection, ClockReading, DescribeFormat, End, Envelope, Execute, Executed,
-    Execution, FollowerRequest, ForwardedSession, ForwardedStatement, GroupReport, Hello, Join,
-    JoinReply, Lookup, LookupKind, LookupResult, Msg, Parameters, QuerySnapshot, ReadIndex, Report,
-    Request, RequestKind, Response, ResponseKind, ShardRequest, Signal, SignalOutcome,
-    SnapshotCoverage, SnapshotPosition, StatementOutput, StatementTemplate, UserCode,
-    WaitingSession, list_of,
+    Execution, FollowerRequest, ForwardedSession, ForwardedStatement, GroupReport, Hello,
+    HoldRenewal, Join, JoinReply, Lookup, LookupKind, LookupResult, MirrorId, MirrorIndex,
+    MirrorRequest, Msg, Parameters, QuerySnapshot, ReadIndex, Report, Request, RequestKind,
+    Response, ResponseKind, ShardRequest, Signal, SignalOutcome, SnapshotCoverage,
+    SnapshotPosition, StatementOutput, StatementTemplate, UserCode, WaitingSession, list_of,
 };
 
 /// The tag of a request on the wire.
@@ -510,6 +510,11 @@ fn every_body_round_trips() {
     ] {
         round_trip(Body::Request(Request { id: 6, boot: None, kind }));
     }
+    for request in mirror_requests() {
+        let mirror = MirrorId { instance: InstanceId(3), number: 1 << 60 };
+        let kind = RequestKind::Mirror { group: GroupId(2), mirror, request: Box::new(request) };
+        round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+    }
     advisory_requests().into_iter().for_each(|kind| {
         let kind = RequestKind::Advisory(kind);
         round_trip(Body::Request(Request { id: 6, boot: None, kind }));
@@ -629,6 +634,21 @@ fn round_trip_value<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
     let mut r = Reader::new(w.into_bytes(), "test");
     assert_eq!(T::read(&mut r).unwrap(), *value);
     r.finish().unwrap();
+}
+
+fn mirror_requests() -> [MirrorRequest; 6] {
+    let wanted = ReadIndex { index: LogIndex(9), term: Term(3), catalog: CatalogVersion(7) };
+    let (holds, entries) = (Some(vec![LogIndex(8)]), vec![(3, Bytes::from_static(b"entry"))]);
+    round_trip_value(&MirrorIndex { read_index: wanted, is_blocked: true, holds, entries });
+    let holds = Some(HoldRenewal { kept: vec![LogIndex(4)], wants_new: true });
+    [
+        MirrorRequest::Open { bytes_max: 1 << 30 },
+        MirrorRequest::Chunk,
+        MirrorRequest::Index { after: Some(LogIndex(8)), holds },
+        MirrorRequest::Entries { after: LogIndex(8), wanted },
+        MirrorRequest::Adopt { transaction: progress(), reads: Bytes::from_static(b"reads") },
+        MirrorRequest::Close,
+    ]
 }
 
 #[test]
