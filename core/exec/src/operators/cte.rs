@@ -44,8 +44,17 @@ pub(crate) fn is_on_demand(prepared: &Prepared, subquery: &Subquery) -> bool {
     };
     let access = &prepared.access;
     let locks_rows = |node: &&Physical| matches!(node, Physical::LockRows { .. });
+    let has_no_calls = || {
+        !access.effects.is_volatile
+            || prepared.procedural.is_none() && !has_volatile_call(&mut plan.clone())
+    };
     access.relations.writes.is_empty() && !access.locks_any_rows()
-        || !access.effects.is_volatile && !nodes_of(plan).iter().any(locks_rows)
+        || !nodes_of(plan).iter().any(locks_rows) && has_no_calls()
+}
+
+fn has_volatile_call(plan: &mut Physical) -> bool {
+    plan.exprs_mut().into_iter().any(|expr| expr.is_volatile())
+        || plan.inputs_mut().into_iter().any(has_volatile_call)
 }
 
 /// The materialized CTEs of one execution of a statement.

@@ -28,6 +28,8 @@ const TRIAL_SHARE: f64 = 0.5;
 /// The factor by which an ordered plan that rejects rows must be cheaper to be chosen. Its cost is
 /// inversely proportional to the number of matches, so a sampling error hurts more than it helps.
 const ORDERED_RISK: f64 = 1.25;
+/// The largest factor by which a plan that suits a common value may cost more for an average one.
+const HEDGE_FACTOR_MAX: f64 = 5.0;
 
 /// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.
 pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Goal) -> Planned {
@@ -74,8 +76,8 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
 /// the `ordered` plan has much to do before its first row. A hash join, for example, would hash all
 /// rows with the most common value.
 ///
-/// The other plan either starts at once, or is unordered and can get a trial of one that does. It
-/// costs at most twice as much for an average value.
+/// The other plan either starts at once, or is unordered and can get a trial of one that does. For
+/// an average value, it costs at most [`HEDGE_FACTOR_MAX`] times as much.
 fn plan_for_common_value(
     search: &Search<'_>,
     written: &Logical,
@@ -83,10 +85,16 @@ fn plan_for_common_value(
     goal: &Goal,
 ) -> Option<(Logical, Planned)> {
     let cost_of = |planned: &Planned| goal.cost(planned.estimate, planned.is_ordered);
-    let cost_max = 2.0 * cost_of(&ordered);
-    if ordered.estimate.startup * search.estimator.skew(written) <= cost_max {
+    let (average, startup) = (cost_of(&ordered), ordered.estimate.startup);
+    let skew = search.estimator.skew(written);
+    if startup * skew <= 2.0 * average {
         return None;
     }
+    // With the most common value, the ordered plan costs `startup * skew`, and one that starts at
+    // once needs only `1 / skew` of its average cost. At this limit, each plan can be worse than
+    // the other by the same factor.
+    let break_even = (average * startup).sqrt() * skew;
+    let cost_max = break_even.max(2.0 * average).min(HEDGE_FACTOR_MAX * average);
     let mut first_rows = goal.clone();
     first_rows.fraction = FEW_ROWS;
     let candidates = [&first_rows, &Goal::ALL].map(|goal| {

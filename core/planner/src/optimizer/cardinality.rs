@@ -32,6 +32,9 @@ const SET_ROWS: f64 = 10.0;
 const GUARDS_MAX: usize = 8;
 /// The largest number of conditions on parameters that each execution evaluates.
 const DECISIONS_MAX: usize = 64;
+/// The least factor by which the rows of a join must be able to exceed their estimate to count as
+/// skewed.
+const JOIN_SKEW_MIN: f64 = 2.0;
 /// The cost from which a query is unlikely to finish in one time slice.
 const LONG_RUN_COST: f64 = 4_000.0;
 
@@ -408,9 +411,30 @@ impl<'a> Estimator<'a> {
                 conditions.iter().filter_map(of_condition).fold(1.0, f64::max)
             }
             Logical::Filter { input, .. } | Logical::Project { input, .. } => self.skew(input),
-            Logical::Join(join) => self.skew(&join.left).max(self.skew(&join.right)),
+            Logical::Join(join) => {
+                let pairs = join.on.iter().filter_map(equated_columns);
+                let own = pairs.filter_map(|pair| self.join_skew(join, pair));
+                own.fold(self.skew(&join.left).max(self.skew(&join.right)), f64::max)
+            }
             _ => 1.0,
         }
+    }
+
+    /// Returns the [skew](Estimator::skew) of the equality of two `columns` in `join`, if one side
+    /// has so few rows that it matters whether they include the other side's most common value. In
+    /// `plan.name = 'free' AND team.plan_id = plan.id`, the ID is unknown until execution.
+    fn join_skew(&self, join: &Join, columns: [usize; 2]) -> Option<f64> {
+        let width = join.left.width();
+        let (left, right) = (columns[0].min(columns[1]), columns[0].max(columns[1]));
+        let right = right.checked_sub(width).filter(|_| left < width)?;
+        let skew_of = |many: &Logical, at: usize, few: &Logical| {
+            let column = self.column(many, at);
+            let (_, most) = column.statistics.as_ref()?.common.first()?;
+            // The other rows of `few` are assumed to have average values.
+            let skew = 1.0 + (most * column.distinct - 1.0) / self.rows(few);
+            (skew >= JOIN_SKEW_MIN).then_some(skew)
+        };
+        skew_of(&join.left, left, &join.right).or_else(|| skew_of(&join.right, right, &join.left))
     }
 
     fn join_rows(&self, join: &Join) -> f64 {

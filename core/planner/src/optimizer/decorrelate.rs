@@ -149,7 +149,8 @@ struct SplitSubquery {
 
 /// Separates a subquery's `plan` into an uncorrelated plan and the filter conditions that use its
 /// correlated parameters, `arguments`. The subquery's row order and duplicates must not matter.
-/// Returns `None` if the rest of the plan is correlated or volatile.
+/// Returns `None` if the rest of the plan is correlated, or if a join could change its volatile
+/// calls.
 fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<SplitSubquery> {
     let columns = plan.types().into_iter().enumerate();
     let mut outputs: Vec<Expr> = columns.map(|(at, ty)| Expr::column(at, ty)).collect();
@@ -191,7 +192,17 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
     }
     let mut depends = false;
     plan.rewrite_exprs(&mut |expr| depends |= reads_arguments(expr, arguments));
-    (!depends && !plan.is_volatile()).then_some(SplitSubquery { plan, conditions, outputs })
+    // A join runs a volatile input only once, and none of its conditions can pass a `LIMIT`.
+    let keeps_calls = arguments.is_empty() && is_limited(&plan) || !plan.is_volatile();
+    (!depends && keeps_calls).then_some(SplitSubquery { plan, conditions, outputs })
+}
+
+/// Returns whether `plan` ends with a `LIMIT`, apart from projections that are not volatile.
+fn is_limited(plan: &Logical) -> bool {
+    match plan {
+        Logical::Project { input, exprs } => !exprs.iter().any(is_volatile) && is_limited(input),
+        plan => matches!(plan, Logical::Limit { limit: Some(_), .. }),
+    }
 }
 
 /// Rewrites an expression over a subquery's row as one over the row of the join that replaces the
