@@ -99,7 +99,7 @@ use basalt_parser::SessionStmt;
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{self, Fragment, FragmentRef};
-use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
+use basalt_plan::{Physical, Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowRef, RowWrite};
 use open::open;
 use operator::{BatchOutput, ExecNode, Operator, Row};
@@ -256,6 +256,9 @@ enum MainExec<'p> {
     Query {
         operator: ExecNode<'p>,
         rows: u64,
+        /// Whether the slice ends after each of the first, small batches, so that the query can
+        /// pause until its cursor needs more rows.
+        is_paged: bool,
     },
     Dml(Box<DmlExec<'p>>),
     /// DML that the owners of the target rows execute.
@@ -541,7 +544,11 @@ impl<'p> Execution<'p> {
                 Plan::Query(plan) => {
                     let mut operator = open(plan);
                     operator.expect_rows(usize::MAX);
-                    work.insert(MainExec::Query { operator, rows: 0 })
+                    let is_paged = sink.reads_pages() && !reader.is_remote() && can_page(plan);
+                    if is_paged {
+                        operator.start_small(FIRST_PAGE_ROWS);
+                    }
+                    work.insert(MainExec::Query { operator, rows: 0, is_paged })
                 }
                 Plan::Point(plan) => {
                     let mut key = Vec::new();
@@ -591,8 +598,8 @@ impl<'p> Execution<'p> {
             procedural: None,
         };
         let tag = match work {
-            MainExec::Query { operator, rows } => {
-                ready!(send_rows(operator, rows, &context, sink))?;
+            MainExec::Query { operator, rows, is_paged } => {
+                ready!(send_rows(operator, rows, *is_paged, &context, sink))?;
                 CommandTag::Select(*rows)
             }
             MainExec::Dml(command) => {
@@ -740,9 +747,25 @@ pub fn is_deferrable_error(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "21" | "22" | "42")
 }
 
+/// The number of rows that a cursor computes before its first fetch.
+const FIRST_PAGE_ROWS: usize = 64;
+
+/// Returns whether small first batches make `plan` no slower for a reader of all its rows. Joins
+/// and aggregations would lose their vectorized form.
+fn can_page(plan: &Physical) -> bool {
+    match plan {
+        Physical::Project { input, .. }
+        | Physical::Filter { input, .. }
+        | Physical::Sort { input, .. } => can_page(input),
+        Physical::Append { .. } => plan.inputs().into_iter().all(can_page),
+        plan => matches!(plan, Physical::Scan(_)),
+    }
+}
+
 fn send_rows(
     operator: &mut ExecNode<'_>,
     count: &mut u64,
+    is_paged: bool,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<SqlResult<()>> {
@@ -756,6 +779,10 @@ fn send_rows(
                 }
             }
             (BatchOutput::Batch(_), None) => unreachable!("only a scan returns encoded rows"),
+        }
+        if is_paged && (FIRST_PAGE_ROWS..operator::BATCH_ROWS).contains(&(*count as usize)) {
+            sink.end_page();
+            return Poll::Pending;
         }
     }
     Poll::Ready(Ok(()))

@@ -40,6 +40,14 @@ pub trait RowSink {
     /// but must not restart.
     fn release(&mut self) {}
 
+    /// Returns whether the reader fetches the rows in pages, and may never ask for a second one.
+    fn reads_pages(&self) -> bool {
+        false
+    }
+
+    /// Makes the rows so far due for [release](RowSink::release), however small they are.
+    fn end_page(&mut self) {}
+
     /// Consumes the given columns of an encoded row as one result row.
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.row(&row.project(columns)?)

@@ -118,6 +118,10 @@ impl Outlet for Channel {
         self.flow.set(Flow::Paused);
         self.session.wake();
     }
+
+    fn reads_pages(&self) -> bool {
+        true
+    }
 }
 
 impl Channel {

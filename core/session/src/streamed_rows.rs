@@ -38,6 +38,11 @@ pub(crate) trait Outlet {
 
     /// Takes a block of whole messages.
     fn send(&self, messages: Bytes);
+
+    /// See [`RowSink::reads_pages`].
+    fn reads_pages(&self) -> bool {
+        false
+    }
 }
 
 /// A client's output queue. All earlier replies in it must be final.
@@ -127,6 +132,14 @@ impl RowSink for StreamedRows<'_> {
         let is_due = |bytes| self.has_released || bytes > self.buffered_bytes_max;
         let flow = self.outlet?.flow();
         (flow == Flow::Closed || self.writer.releasable_bytes().is_some_and(is_due)).then_some(flow)
+    }
+
+    fn reads_pages(&self) -> bool {
+        self.outlet.is_some_and(|outlet| outlet.reads_pages())
+    }
+
+    fn end_page(&mut self) {
+        self.buffered_bytes_max = 0;
     }
 
     fn release(&mut self) {

@@ -148,7 +148,7 @@ impl<'a> Runner<'a, '_> {
         operator.expect_rows(usize::MAX);
         self.drive(|context| {
             ready!(poll_sink(sink, context.memory))?;
-            send_rows(&mut operator, &mut count, context, sink)
+            send_rows(&mut operator, &mut count, false, context, sink)
         })?;
         Ok(CommandTag::Select(count))
     }
