@@ -33,6 +33,9 @@ pub struct AdvisoryClaims {
     /// this instance's messages.
     last_number: u64,
     sessions: BTreeMap<i32, BTreeMap<AdvisoryLock, HeldLock>>,
+    /// The locks that each session has acquired for its current transaction, so that the end of a
+    /// transaction need not visit its other locks. They may have been released since.
+    in_transaction: BTreeMap<i32, BTreeSet<AdvisoryLock>>,
     /// The sequence numbers of the claims that are awaiting the leader's decision.
     pending: BTreeSet<u64>,
     /// The number of distinct locks held, summed over all sessions.
@@ -73,6 +76,12 @@ impl AdvisoryClaims {
         self.sessions.is_empty() && self.pending.is_empty()
     }
 
+    /// Returns the number of locks that the end of the transaction of session `pid` must visit.
+    #[cfg(feature = "testing")]
+    pub fn transaction_lock_count(&self, pid: i32) -> usize {
+        self.in_transaction.get(&pid).map_or(0, BTreeSet::len)
+    }
+
     /// Returns the number of locks that count toward the limit of the instance.
     #[cfg(feature = "testing")]
     pub fn lock_count(&self) -> usize {
@@ -105,7 +114,12 @@ impl AdvisoryClaims {
     pub fn reacquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> bool {
         let at = self.next_number();
         let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(&lock));
-        held.map(|held| held.add(scope, at)).is_some()
+        let Some(held) = held else { return false };
+        held.add(scope, at);
+        if scope == LockScope::Transaction {
+            self.in_transaction.entry(pid).or_default().insert(lock);
+        }
+        true
     }
 
     /// Registers and returns a pending claim, to be sent to the ring leader, for a lock that
@@ -137,28 +151,11 @@ impl AdvisoryClaims {
     pub fn resolve(&mut self, claim: Claim, scope: Option<LockScope>) {
         self.pending.remove(&claim.number);
         let Some(scope) = scope else { return };
-        let mut held =
+        let held =
             HeldLock { number: claim.number, session_holds: 0, transaction_holds: Vec::new() };
-        held.add(scope, self.next_number());
         let before = self.sessions.entry(claim.pid).or_default().insert(claim.lock, held);
         self.count += usize::from(before.is_none());
-    }
-
-    /// Calls `decrement` to reduce the hold counts of each lock of session `pid`, then removes the
-    /// locks that have no holds left. Returns their claim numbers, which the ring leader must
-    /// release.
-    fn release_with(&mut self, pid: i32, decrement: impl FnMut(&mut HeldLock)) -> Vec<u64> {
-        let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
-        locks.values_mut().for_each(decrement);
-        let released =
-            locks.values().filter(|held| held.is_released()).map(|held| held.number).collect();
-        let before = locks.len();
-        locks.retain(|_, held| !held.is_released());
-        self.count -= before - locks.len();
-        if locks.is_empty() {
-            self.sessions.remove(&pid);
-        }
-        released
+        self.reacquire(claim.pid, claim.lock, scope);
     }
 
     /// Removes one session-level hold of session `pid` on `lock`, or all its holds for `None`.
@@ -210,6 +207,7 @@ impl AdvisoryClaims {
         self.count -= 1;
         if locks.is_empty() {
             self.sessions.remove(&pid);
+            self.in_transaction.remove(&pid);
         }
         released
     }
@@ -218,7 +216,8 @@ impl AdvisoryClaims {
     /// claim numbers of the locks that are no longer held at all, which the ring leader must
     /// release.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {
-        self.release_with(pid, |held| held.session_holds = 0)
+        let removed = self.remove_holds(pid, None);
+        self.release_unheld(pid, &removed)
     }
 
     /// Returns the current position in the order of lock acquisitions. A savepoint stores it and
@@ -231,7 +230,20 @@ impl AdvisoryClaims {
     /// them if `mark` is 0. Returns the claim numbers of the locks that are no longer held at all,
     /// which the ring leader must release.
     pub fn rollback_to_mark(&mut self, pid: i32, mark: u64) -> Vec<u64> {
-        self.release_with(pid, |held| held.transaction_holds.retain(|at| *at <= mark))
+        let Some(mut locks) = self.in_transaction.remove(&pid) else { return Vec::new() };
+        let mut released = Vec::new();
+        locks.retain(|lock| {
+            let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(lock));
+            let Some(held) = held else { return false };
+            held.transaction_holds.retain(|at| *at <= mark);
+            let is_kept = !held.transaction_holds.is_empty();
+            released.extend(self.remove_if_released(pid, *lock));
+            is_kept
+        });
+        if !locks.is_empty() {
+            self.in_transaction.insert(pid, locks);
+        }
+        released
     }
 
     /// Undoes one acquisition of `lock` by a statement that will be retried. Returns the claim
@@ -248,6 +260,7 @@ impl AdvisoryClaims {
 
     /// Releases all locks of a session that has ended. Returns their claim numbers.
     pub fn end_session(&mut self, pid: i32) -> Vec<u64> {
+        self.in_transaction.remove(&pid);
         let locks = self.sessions.remove(&pid).into_iter().flat_map(BTreeMap::into_values);
         let numbers: Vec<u64> = locks.map(|held| held.number).collect();
         self.count -= numbers.len();

@@ -31,6 +31,32 @@ mod held_locks {
         assert_eq!(claims.lease_start(), at(3));
         assert_eq!((claims.end_session(1), claims.lock_count()), (vec![claim.number], 0));
     }
+
+    #[test]
+    fn end_of_a_transaction_visits_only_its_own_locks() {
+        let mut claims = AdvisoryClaims::default();
+        let acquire = |claims: &mut AdvisoryClaims, object, scope| {
+            let database = basalt_base::DatabaseId::DEFAULT;
+            let key = basalt_types::lock_tag::AdvisoryKey::from_bigint(database, object);
+            let lock = AdvisoryLock { key, is_shared: false };
+            if !claims.reacquire(1, lock, scope) {
+                let claim = claims.request(1, lock, Mono(0)).unwrap();
+                claims.resolve(claim, Some(scope));
+            }
+        };
+        for object in 0..100 {
+            acquire(&mut claims, object, LockScope::Session);
+        }
+        acquire(&mut claims, 5, LockScope::Transaction);
+        acquire(&mut claims, 100, LockScope::Transaction);
+        let mark = claims.mark();
+        acquire(&mut claims, 101, LockScope::Transaction);
+        assert_eq!(claims.transaction_lock_count(1), 3);
+        assert_eq!(claims.rollback_to_mark(1, mark).len(), 1);
+        assert_eq!(claims.release_all(1).len(), 99);
+        assert_eq!(claims.rollback_to_mark(1, 0).len(), 2);
+        assert!(claims.is_empty() && claims.transaction_lock_count(1) == 0);
+    }
 }
 
 mod lock_table {
