@@ -325,3 +325,100 @@ fn range_partitions_are_read_in_turn() {
     session.examine("create table rest partition of log default; insert into log values (-1, -1)");
     check(&mut session, "select n from log order by at limit 2", "-1 0", 20);
 }
+
+#[test]
+fn newest_rows_of_a_join_do_not_hash_the_matches_of_a_common_value() {
+    let setup = "create table plan (id int primary key, name text unique);
+        create table team (id int primary key, plan_id int);
+        create table call (id int primary key, team_id int, at int);
+        create index on team (plan_id); create index on call (team_id); create index on call (at);
+        insert into plan select g, 'p' || g from generate_series(1, 50) g;
+        insert into team select g, case when g % 4 = 0 then 1 else 2 + g % 49 end
+            from generate_series(1, 8000) g;
+        insert into call select g, 1 + g % 8000, g from generate_series(1, 16000) g";
+    let mut session = analyzed(1, setup);
+    let newest = |plan: &str| {
+        format!(
+            "select call.id from call join team on team.id = team_id join plan on plan.id = plan_id
+            where plan.name = '{plan}' order by at desc limit 3"
+        )
+    };
+    check(&mut session, &newest("p1"), "15999 15995 15991", 300);
+    check(&mut session, &newest("p2"), "15986 15937 15888", 2_000);
+}
+
+#[test]
+fn write_reads_a_materialized_cte_only_as_far_as_its_volatile_condition_needs() {
+    let mut session = analyzed(1, NOTES);
+    let take = "with c as materialized (select id from notes order by id)
+        delete from notes where id in (select id from c where pg_try_advisory_xact_lock(id) limit 2)
+        returning id > 0";
+    session.examine("select id from notes order by id limit 1; begin");
+    check(&mut session, take, "t t", 100);
+    let locked =
+        "select array_agg(objid order by objid)::text from pg_locks where locktype = 'advisory'";
+    session.expect(locked, "{1,2}");
+    check(&mut session, "select min(id) from notes", "3", 100);
+}
+
+#[test]
+fn cursor_computes_little_more_than_its_fetches_need() {
+    let mut session = analyzed(1, NOTES);
+    session.examine("select id from notes order by id limit 1");
+    for query in ["select * from notes order by id", "select id, k + 1 from notes"] {
+        session.examine("begin");
+        let (_, declared) = session.examine(&format!("declare c cursor for {query}"));
+        let (_, fetched) = session.examine("fetch 50 from c");
+        assert!(declared + fetched <= 200, "{query}: {declared} + {fetched}");
+        session.expect("move 500 in c", "MOVE 500");
+        session.expect("move all in c", "MOVE 11450");
+        session.examine("commit");
+    }
+}
+
+#[test]
+fn change_of_type_that_keeps_the_values_does_not_rewrite_the_table() {
+    let mut session = Session::new();
+    let mut change = |old: &str, value: &str, new: &str| {
+        session.examine(&format!("create table t (id int primary key, c {old})"));
+        session.examine(&format!("create index on t (c); insert into t values (1, '{value}')"));
+        let storage = |session: &Session| {
+            session.world.state(0, |state| {
+                let store = &state.replicas.shard.as_ref().unwrap().store;
+                let table = store.tables().find(|table| table.name == "t").unwrap();
+                store.newest_write(table.id)
+            })
+        };
+        let before = storage(&session);
+        session.examine(&format!("alter table t alter c type {new}"));
+        let is_kept = storage(&session) == before;
+        let result = session.run("select c from t");
+        session.examine("drop table t");
+        (is_kept, result.lines().nth(1).unwrap().to_owned())
+    };
+    for (old, value, new) in [
+        ("numeric(10,2)", "1.50", "numeric(14,2)"),
+        ("numeric(10,2)", "1.50", "numeric"),
+        ("numeric(10,2)", "1.50", "numeric(14,2) using c::numeric(14,2)"),
+        ("varchar(5)", "abc", "varchar(9) using c::varchar(9)"),
+        ("varchar(5)", "abc", "text using c::text"),
+        ("varchar(5)[]", "{abc}", "varchar(9)[]"),
+        ("varbit(3)", "101", "varbit(4)"),
+        ("timestamp(1)", "2026-01-01 00:00:00.5", "timestamp(3)"),
+        ("time", "00:00:00.123456", "time(6)"),
+        ("interval hour", "02:00:00", "interval second(1)"),
+    ] {
+        assert_eq!(change(old, value, new), (true, value.to_owned()), "{old} to {new}");
+    }
+    for (old, value, new, converted) in [
+        ("numeric(10,2)", "1.50", "numeric(14,3)", "1.500"),
+        ("numeric", "1.555", "numeric(14,2)", "1.56"),
+        ("numeric(10,2)", "1.55", "numeric(14,2) using c::numeric(10,1)", "1.60"),
+        ("varchar(5)", "abc", "varchar(9) using c::varchar(2)", "ab"),
+        ("char(2)", "a", "char(3)", "a  "),
+        ("time", "00:00:00.126", "time(2)", "00:00:00.13"),
+        ("interval minute", "02:30:00", "interval hour", "02:00:00"),
+    ] {
+        assert_eq!(change(old, value, new), (false, converted.to_owned()), "{old} to {new}");
+    }
+}

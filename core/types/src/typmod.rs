@@ -59,6 +59,29 @@ pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResul
     }
 }
 
+/// Returns whether every value of type `ty` with the modifier `old` is certain to remain the same
+/// when the modifier `new` is [applied](apply) to it.
+pub fn keeps_values(ty: SqlType, old: i32, new: i32) -> bool {
+    let ty = ty.uncollated();
+    let digits = |typmod: i32| if typmod < 0 { interval_fields::FRACTION_DIGITS } else { typmod };
+    match ty {
+        _ if old == new => true,
+        SqlType::Varchar | SqlType::Varbit => new < 0 || (0..new).contains(&old),
+        SqlType::Bpchar => new < 0,
+        SqlType::Numeric => match (numeric::typmod_parts(old), numeric::typmod_parts(new)) {
+            (Some((old_digits, old_scale)), Some((new_digits, new_scale))) => {
+                old_scale == new_scale && old_digits <= new_digits
+            }
+            (_, new) => new.is_none(),
+        },
+        SqlType::Timestamp | SqlType::TimestampTz | SqlType::Time | SqlType::TimeTz => {
+            digits(old) <= digits(new)
+        }
+        SqlType::Interval => interval_fields::keeps_values(old, new),
+        _ => ty.element().is_some_and(|element| keeps_values(element, old, new)),
+    }
+}
+
 fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResult<Arc<str>> {
     let Some(length) = usize::try_from(typmod - 4).ok() else { return Ok(text) };
     if ty == SqlType::Varchar && text.len() <= length {

@@ -19,6 +19,8 @@ const HOUR: u16 = 1 << 10;
 const MINUTE: u16 = 1 << 11;
 const SECOND: u16 = 1 << 12;
 const NO_PRECISION: i32 = 0xFFFF;
+/// The number of fractional second digits that a time or interval has without a type modifier.
+pub const FRACTION_DIGITS: i32 = 6;
 
 /// The field restrictions that SQL allows, with their spelling in a type name.
 const NAMES: &[(u16, &str)] = &[
@@ -88,6 +90,19 @@ pub fn suffix(typmod: i32) -> String {
     let name = NAMES.iter().find(|(bits, _)| *bits == fields.0);
     let name = name.map_or(String::new(), |(_, name)| format!(" {name}"));
     precision(typmod).map_or(name.clone(), |digits| format!("{name}({digits})"))
+}
+
+/// Returns whether the type modifier `new` keeps all fields and digits that `old` does.
+pub fn keeps_values(old: i32, new: i32) -> bool {
+    let resolution = |typmod: i32| match IntervalFields::from_typmod(typmod).last_unit() {
+        Unit::Year => -5,
+        Unit::Month => -4,
+        Unit::Day => -3,
+        Unit::Hour => -2,
+        Unit::Minute => -1,
+        _ => precision(typmod).unwrap_or(FRACTION_DIGITS),
+    };
+    resolution(old) <= resolution(new)
 }
 
 /// Applies a type modifier: discards fields below the least significant allowed field and rounds

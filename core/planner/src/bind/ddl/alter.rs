@@ -359,6 +359,12 @@ impl DdlBinder<'_, '_> {
                 bound
             }
         };
+        let skips_rewrite = keeps_column(&input, at)
+            && is_binary_compatible(
+                &Expr::Column { index: at, ty: old.ty, typmod: old.typmod },
+                ty,
+                typmod,
+            );
         let value = self.coerce_checking_fields(input, ty, typmod, CastContext::Assignment);
         let value = value.map_err(|error| {
             let qualifier = self.type_qualifier(&data_type.name);
@@ -375,7 +381,6 @@ impl DdlBinder<'_, '_> {
         };
         let new = &mut state.draft.columns[at];
         (new.ty, new.typmod, new.domain) = (ty, typmod, domain.clone());
-        let skips_rewrite = using.is_none() && is_binary_compatible(&old, ty, typmod);
         Ok(TableAlteration::SetType(ColumnTypeChange {
             column: old.name,
             domain,
@@ -676,15 +681,26 @@ fn uses_column_indexes(alteration: &TableAlteration) -> bool {
     }
 }
 
-/// Returns whether a column's stored values remain valid for the new type without a rewrite: the
-/// type is unchanged, or it is a text type whose length limit is raised or removed.
-fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
+/// Returns whether `expr` is the column at index `at`, apart from casts that change no value. ORMs
+/// add such a `USING` clause to every change of type.
+fn keeps_column(expr: &Expr, at: usize) -> bool {
+    match expr {
+        Expr::Cast { input, ty, typmod, .. } => {
+            keeps_column(input, at) && is_binary_compatible(input, *ty, *typmod)
+        }
+        _ => expr.column_position() == Some(at),
+    }
+}
+
+/// Returns whether the stored form of each value of `old` is also that of its conversion to `ty`
+/// with the modifier `typmod`.
+fn is_binary_compatible(old: &Expr, ty: SqlType, typmod: i32) -> bool {
     let is_text = |ty: SqlType| {
         matches!(ty.uncollated(), SqlType::Text | SqlType::Varchar)
-            && ty.collation() == old.ty.collation()
+            && ty.collation() == old.ty().collation()
     };
-    let is_wider = typmod < 0 || (old.typmod >= 0 && typmod >= old.typmod && old.ty == ty);
-    (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
+    is_text(old.ty()) && is_text(ty) && typmod < 0
+        || old.ty() == ty && basalt_types::typmod::keeps_values(ty, old.typmod(), typmod)
 }
 
 /// Rejects (`0A000`) a type change of the column at index `at` if the column is generated, or is
