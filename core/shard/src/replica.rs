@@ -32,6 +32,7 @@ mod format;
 mod format_history;
 mod history;
 mod mirror;
+mod patched_entries;
 mod schema;
 mod shared_entry;
 
@@ -148,6 +149,8 @@ pub struct ShardReplica {
     has_garbage: bool,
     /// The total bytes that the garbage collection passes have freed.
     pub collected_bytes: u64,
+    /// The size of the values that entries have omitted since the last snapshot began.
+    omitted_bytes: u64,
     /// Whether a key directory is being built.
     is_listing_keys: bool,
     uncommitted: UncommittedEntries,
@@ -373,6 +376,7 @@ impl ShardReplica {
             index_rows,
             has_garbage: false,
             collected_bytes: 0,
+            omitted_bytes: 0,
             is_listing_keys: false,
             uncommitted: UncommittedEntries::default(),
             backlog: VecDeque::new(),
@@ -458,7 +462,8 @@ impl ShardReplica {
         history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
         let timestamp = self.next_stamp(now, history.changes_with(writes));
-        let index = self.append(now, ShardEntry::encode_write(timestamp, writes, history))?;
+        let encode = |writes: &[RowWrite]| ShardEntry::encode_write(timestamp, writes, history);
+        let index = self.append_writes(now, writes, encode)?;
         self.load.record_writes(writes);
         self.store.apply(index, timestamp, writes);
         Ok(index)
@@ -485,8 +490,9 @@ impl ShardReplica {
             None => std::mem::take(&mut self.intent_changes),
         };
         let timestamp = self.next_stamp(now, changes);
-        let entry = ShardEntry::encode_forwarded(timestamp, receipt, writes, history);
-        let index = self.append(now, entry)?;
+        let index = self.append_writes(now, writes.unwrap_or_default(), |logged| {
+            ShardEntry::encode_forwarded(timestamp, receipt, writes.and(Some(logged)), history)
+        })?;
         self.load.record_writes(writes.unwrap_or_default());
         match writes {
             Some(writes) => self.store.apply(index, timestamp, writes),
@@ -517,7 +523,7 @@ impl ShardReplica {
             let entry = self.compressor.encode_intents(&block, history);
             self.append_with_size(now, entry, block.size() + history.bytes())?
         } else {
-            self.append(now, ShardEntry::encode_intents(writes, history))?
+            self.append_writes(now, writes, |logged| ShardEntry::encode_intents(logged, history))?
         };
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
@@ -587,12 +593,17 @@ impl ShardReplica {
             let timestamp = self.next_stamp(now, FINAL_VOTE_CHANGES_MAX * writers.len() as u64);
             FinalVote { writers, timestamp }
         });
-        let rows = writes.len();
+        let (rows, patched) = (writes.len(), self.patch(&writes));
         let entry =
             ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history };
-        let index = match write {
+        let index = match patched {
+            Some(patched) => {
+                let mut logged = entry.clone();
+                *logged.patchable_writes().expect("a prepare has writes") = patched.writes;
+                self.append_patched(now, &logged.encode(), &patched.patches)?
+            }
             // An entry has room for only one receipt.
-            Some(_) => self.append(now, entry.encode())?,
+            None if write.is_some() => self.append(now, entry.encode())?,
             None => self.append_step(now, entry.encode(), rows)?,
         };
         self.read_index_min = index;
@@ -906,6 +917,7 @@ impl ShardReplica {
         if self.store.applied() < meta.index {
             self.store.apply(meta.index, meta.ts, &[]);
         }
+        self.omitted_bytes = 0;
         SnapshotScan::start(&mut self.store, meta)
     }
 

@@ -325,12 +325,14 @@ impl State {
         }
         for (group, applied) in self.replicas.applied_positions() {
             let Some(member) = self.replicas.group(group) else { continue };
-            let on_disk = member.node().log_bytes_after_snapshot() as u64;
+            let shard = self.replicas.shard.as_ref().filter(|_| group != GroupId::RING);
+            let omitted = shard.map_or(0, |shard| shard.omitted_replay_bytes());
+            let to_replay = member.node().log_bytes_after_snapshot() as u64 + omitted;
             let interval = match group {
                 GroupId::RING => self.env.config.limits.log_before_snapshot,
                 _ => self.replicas.snapshot_interval(&self.env),
             };
-            let long = member.node().log_bytes_to_free() as u64 > limit || on_disk > interval;
+            let long = member.node().log_bytes_to_free() as u64 > limit || to_replay > interval;
             let has_new_entries = applied > member.node().snapshot().index;
             let damaged = self.replication.snapshots.unreadable.get(&group)
                 == Some(&member.node().snapshot().index);

@@ -69,6 +69,7 @@ mod job_queue;
 mod large_commit;
 mod large_statements;
 mod large_transactions;
+mod large_values;
 mod live_copy;
 mod load_balancing;
 mod load_budgets;

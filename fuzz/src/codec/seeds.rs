@@ -28,6 +28,7 @@ use basalt_core::runtime::{
 use basalt_core::session::Transaction;
 use basalt_core::shard::schema_change::{SchemaChange, StorageOp};
 use basalt_core::shard::txn::entry::ShardEntry;
+use basalt_core::shard::txn::row_patch::{OmittedValue, RowPatch};
 use basalt_core::storage::snapshot::SnapshotMeta;
 use basalt_core::types::schema::TableRef;
 use basalt_core::types::{Datum, RowWrite, SqlType};
@@ -393,7 +394,12 @@ fn shard_entries() -> Vec<(&'static str, ShardEntry)> {
     };
     let writes = vec![write(Some(Bytes::from_static(b"row"))), write(None)];
     let (_, change) = schema_changes().remove(0);
+    let value = OmittedValue { offset: 2, base_offset: 4, bytes: 3_000 };
+    let patches = vec![RowPatch { position: 0, base_bytes: 3_005, values: vec![value] }];
+    let (timestamp, history) = (Timestamp(9), Default::default());
+    let entry = Box::new(ShardEntry::Write { timestamp, writes: writes.clone(), history });
     vec![
+        ("patched", ShardEntry::Patched { entry, patches }),
         (
             "write",
             ShardEntry::Write { timestamp: Timestamp(9), writes, history: Default::default() },

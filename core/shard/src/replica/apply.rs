@@ -284,14 +284,14 @@ impl ShardReplica {
             self.abort_orphaned_intents(entry);
             return self.budget.spend(1, 0);
         }
-        let decoded = ShardEntry::decode(entry.data.clone())
-            .unwrap_or_else(|error| panic!("could not decode log entry {}: {error}", entry.index));
+        let (decoded, omitted) = self.decode_whole(entry);
+        self.omitted_bytes += omitted as u64;
         let bytes = match &decoded {
             ShardEntry::Fill { writes, .. } => entry.data.len().max(writes.size()),
             ShardEntry::Intents { writes, is_compressed: true, .. } => {
                 entry.data.len().max(writes.iter().map(size_of_write).sum())
             }
-            _ => entry.data.len(),
+            _ => entry.data.len() + omitted,
         };
         let rows = self.apply_decoded(entry, decoded);
         self.store.work().add(WorkKind::Code, bytes);
@@ -364,6 +364,7 @@ impl ShardReplica {
             ShardEntry::Steps(steps) => {
                 steps.into_iter().map(|step| self.apply_decoded(entry, step)).sum()
             }
+            ShardEntry::Patched { .. } => unreachable!("the rows of entry {index} are restored"),
             ShardEntry::Forget { transactions } => {
                 self.ledger.forget(index, &transactions);
                 1

@@ -156,7 +156,8 @@ impl ShardReplica {
             if self.replaced_rows.is_waiting {
                 return false;
             }
-            let decoded = decode(entry);
+            let has_command = is_command && !entry.data.is_empty();
+            let decoded = has_command.then(|| self.decode_whole(entry).0);
             let writes = decoded.as_ref().map(replacing_writes).unwrap_or_default();
             let unknown = WriteHistory::default();
             let history = decoded.as_ref().and_then(history_of).unwrap_or(&unknown);

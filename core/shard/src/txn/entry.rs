@@ -7,7 +7,7 @@
 //!                    210 fill · 211 feed · 212 format, which has no fields
 //!                    since format 4: 21 forwarded prepare · 61 deferred writes · 62 steps ·
 //!                    63 compressed intents · 213 compressed fill
-//!                    since format 5: 22 forwarded end · 218 catalog fence
+//!                    since format 5: 22 forwarded end · 23 patched · 218 catalog fence
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents, deferred writes    writes, history
@@ -17,6 +17,7 @@
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
 //! forwarded end        the fields of an `end`, a [`Receipt`]
 //! steps     until the end of the entry: length u16, a whole `prepare` or `end` entry
+//! patched   length u32, a whole `write`, `intents`, `prepare` or forwarded entry, list<[`RowPatch`]>
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
 //! forwarded timestamp u64, a [`Receipt`], option<writes>, history
@@ -51,11 +52,13 @@ use bytes::Bytes;
 
 use super::ledger::{BucketChange, FinalVote};
 use super::receipts::Receipt;
+use super::row_patch::RowPatch;
 use crate::feed::{FeedChange, WriteHistory};
 
 const FORWARDED: u8 = 20;
 const FORWARDED_PREPARE: u8 = 21;
 const FORWARDED_END: u8 = 22;
+const PATCHED: u8 = 23;
 const STAGED_INTENTS: u8 = 60;
 const DEFERRED_WRITES: u8 = 61;
 const STEPS: u8 = 62;
@@ -78,6 +81,10 @@ pub const PREPARE_RECEIPTS_SINCE: FormatVersion = FormatVersion(4);
 pub const END_RECEIPTS_SINCE: FormatVersion = FormatVersion(5);
 /// The first format with [`ShardEntry::CatalogFence`].
 pub const CATALOG_FENCE_SINCE: FormatVersion = FormatVersion(5);
+/// The first format with [`ShardEntry::Patched`].
+pub const PATCHES_SINCE: FormatVersion = FormatVersion(5);
+/// The size of the format, the tag and the length that precede the entry in a `Patched` entry.
+const PATCHED_HEADER_BYTES: usize = 6;
 /// The highest ratio by which LZ4 can compress.
 const LZ4_RATIO_MAX: usize = 255;
 /// The size in bytes up to which a [`Compressor`] keeps its buffer.
@@ -142,6 +149,11 @@ pub enum ShardEntry {
     },
     /// Consecutive `Prepare` and `End` entries, which take effect in this order at one log index.
     Steps(Vec<ShardEntry>),
+    /// An `entry` with [writes](ShardEntry::patchable_writes) whose rows omit unchanged values.
+    Patched {
+        entry: Box<ShardEntry>,
+        patches: Vec<RowPatch>,
+    },
     /// Deletes the decision records of transactions that all participants have completed.
     Forget {
         transactions: Vec<TransactionId>,
@@ -310,7 +322,54 @@ fn read_steps(r: &mut Reader) -> CodecResult<Vec<ShardEntry>> {
     Ok(steps)
 }
 
+fn read_patched(r: &mut Reader) -> CodecResult<ShardEntry> {
+    let length = r.u32()?;
+    let bytes = r.raw(length as usize)?;
+    // Check the tag first, so that a malformed entry cannot nest without bound.
+    if bytes.get(1) == Some(&PATCHED) {
+        return r.invalid("nested patched entry");
+    }
+    let (mut entry, patches) = (ShardEntry::decode(bytes)?, r.list(RowPatch::read)?);
+    let count = entry.patchable_writes().map_or(0, |writes| writes.len());
+    if patches.is_empty() || patches.iter().any(|patch| patch.position >= count) {
+        return r.invalid("patch without a write");
+    }
+    Ok(ShardEntry::Patched { entry: Box::new(entry), patches })
+}
+
+/// Returns the bytes from the start of the entry that an encoded `Patched` entry contains, and any
+/// other entry as it is.
+fn skip_patched_header(bytes: &[u8]) -> &[u8] {
+    if bytes.get(1) == Some(&PATCHED) {
+        bytes.get(PATCHED_HEADER_BYTES..).unwrap_or_default()
+    } else {
+        bytes
+    }
+}
+
 impl ShardEntry {
+    /// Encodes a `Patched` entry from the encoded `entry` that it contains.
+    pub fn encode_patched(entry: &[u8], patches: &[RowPatch]) -> Bytes {
+        let mut w = format::begin_format(PATCHES_SINCE);
+        w.u8(PATCHED);
+        w.u32(u32::try_from(entry.len()).expect("an entry is smaller than 4 GB"));
+        assert_eq!(w.len(), PATCHED_HEADER_BYTES);
+        w.raw(entry);
+        w.list(patches, |w, patch| patch.write(w));
+        w.into_bytes()
+    }
+
+    /// Returns the writes of an entry that a `Patched` entry can contain.
+    pub fn patchable_writes(&mut self) -> Option<&mut Vec<RowWrite>> {
+        match self {
+            ShardEntry::Write { writes, .. }
+            | ShardEntry::Forwarded { writes: Some(writes), .. }
+            | ShardEntry::Intents { writes, is_compressed: false, .. }
+            | ShardEntry::Prepare { writes, .. } => Some(writes),
+            _ => None,
+        }
+    }
+
     /// Returns a `Steps` entry with the steps of the encoded `entry`, followed by the encoded
     /// `step`. `entry` may itself be a single step. Each step must be shorter than 65,536 bytes.
     pub fn append_step(entry: &[u8], step: &[u8]) -> Bytes {
@@ -325,10 +384,12 @@ impl ShardEntry {
         joined.into()
     }
 
-    /// Returns the steps of a `Steps` entry, and any other entry as it is.
+    /// Returns the steps of a `Steps` entry, the entry with incomplete rows in a `Patched` entry,
+    /// and any other entry as it is.
     pub fn flatten(self) -> Vec<ShardEntry> {
         match self {
             ShardEntry::Steps(steps) => steps,
+            ShardEntry::Patched { entry, .. } => vec![*entry],
             entry => vec![entry],
         }
     }
@@ -362,10 +423,11 @@ impl ShardEntry {
 
     /// Returns the receipt of an encoded entry, if it has one.
     pub fn receipt(bytes: &Bytes) -> Option<Receipt> {
-        if !matches!(bytes.get(1), Some(&(FORWARDED | FORWARDED_PREPARE | FORWARDED_END))) {
+        let entry = skip_patched_header(bytes);
+        if !matches!(entry.get(1), Some(&(FORWARDED | FORWARDED_PREPARE | FORWARDED_END))) {
             return None;
         }
-        let mut r = format::open(bytes.clone(), "shard entry").ok()?;
+        let mut r = format::open(bytes.slice_ref(entry), "shard entry").ok()?;
         match r.u8().ok()? {
             FORWARDED => _ = r.u64().ok()?,
             FORWARDED_END => _ = read_end(&mut r, false).ok()?,
@@ -429,6 +491,7 @@ impl ShardEntry {
 
     /// Returns whether applying an encoded entry, which may be empty, can add row versions.
     pub fn adds_rows(bytes: &[u8]) -> bool {
+        let bytes = skip_patched_header(bytes);
         let is_commit = matches!(bytes.get(1..3), Some([6, 1]));
         let is_fill = matches!(bytes.get(1), Some(&(FILL | COMPRESSED_FILL)));
         is_commit
@@ -440,11 +503,15 @@ impl ShardEntry {
 
     /// Returns whether an encoded entry, which may be empty, has intents.
     pub fn is_intents(bytes: &[u8]) -> bool {
-        matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS | COMPRESSED_INTENTS)))
+        matches!(
+            skip_patched_header(bytes).get(1),
+            Some(&(3 | STAGED_INTENTS | COMPRESSED_INTENTS))
+        )
     }
 
     /// Returns the last commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
+        let bytes = skip_patched_header(bytes);
         let at = match bytes.get(1..3)? {
             [1 | FORWARDED | FILL | COMPRESSED_FILL, _] => 2,
             [4 | 6 | FORWARDED_END, 1] => 3,
@@ -551,6 +618,9 @@ impl ShardEntry {
                 }
                 entry.into()
             }
+            ShardEntry::Patched { entry, patches } => {
+                Self::encode_patched(&entry.encode(), patches)
+            }
             ShardEntry::Forget { transactions } => {
                 let mut w = write_header(7, 16 * transactions.len() + 8);
                 transactions.write(&mut w);
@@ -608,6 +678,7 @@ impl ShardEntry {
             }
             6 => read_end(&mut r, false)?,
             FORWARDED_END if r.format() >= END_RECEIPTS_SINCE => read_end(&mut r, true)?,
+            PATCHED if r.format() >= PATCHES_SINCE => read_patched(&mut r)?,
             STEPS if r.format() >= STEPS_SINCE => ShardEntry::Steps(read_steps(&mut r)?),
             FILL => {
                 let (timestamp, transaction) = Wire::read(&mut r)?;

@@ -8,6 +8,7 @@ pub mod ledger;
 mod read_index;
 pub mod read_set;
 pub mod receipts;
+pub mod row_patch;
 
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;
