@@ -105,9 +105,6 @@ pub struct Scan {
     pub columns: Vec<usize>,
     /// The locking clause that applies to the table. A [`Logical::LockRows`] above takes the locks.
     pub locking: Option<RowLocking>,
-    /// Whether the rows only decide which others a `SKIP LOCKED` query passes over, so that changes
-    /// to them do not conflict with the transaction.
-    pub is_unvalidated: bool,
     /// The access path, once the optimizer has chosen it.
     pub choice: Option<ScanChoice>,
 }
@@ -121,7 +118,6 @@ impl Scan {
             conditions: Vec::new(),
             columns: (0..table.columns.len()).collect(),
             locking: None,
-            is_unvalidated: false,
             choice: None,
         }
     }

@@ -117,7 +117,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, locking, is_unvalidated, choice } = scan;
+    let Scan { relation, alias, conditions, columns, locking, choice } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -162,7 +162,6 @@ fn lower_scan(scan: Scan) -> Physical {
         is_paged: false,
         partition: choice.and_then(|choice| choice.partition),
         claim_mode: locking.and_then(RowLocking::skipping_mode),
-        is_unvalidated: is_unvalidated || locking.and_then(RowLocking::skipping_mode).is_some(),
         table,
     })
 }

@@ -148,11 +148,9 @@ pub struct TableScan {
     /// fetched.
     pub is_index_only: bool,
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
-    /// does.
+    /// does. The scan then stays out of the read set: a row that it misses has been written by a
+    /// concurrent transaction, which had locked it.
     pub claim_mode: Option<crate::RowLock>,
-    /// Whether the scan stays out of the read set, because it finds the rows to claim or
-    /// [to pass over](crate::logical::Scan::is_unvalidated).
-    pub is_unvalidated: bool,
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,

@@ -92,18 +92,37 @@ fn claim_continues_past_many_locked_jobs() {
     }
 }
 
-/// The claim is that of Procrastinate, whose jobs wait for the earlier ones with the same key.
+/// Each claim starts a job unless another job of its group is running.
 #[test]
-fn workers_do_not_conflict_over_the_rows_that_a_condition_passes_over() {
-    let claim = "with c as (select id from job j where st = 'new' and not exists (
-            select from job o where o.due / 10 = j.due / 10 and o.id < j.id and o.st <> 'done')
-        order by id limit 1 for update of j skip locked)
-        update job set st = 'doing' from c where job.id = c.id returning 'job ' || job.id || '.'";
+fn concurrent_claims_do_not_start_jobs_that_exclude_each_other() {
+    let running = "job r where r.grp = j.grp and r.st = 'run'";
+    let conditions = [
+        format!("not exists (select from {running})"),
+        format!("(exists (select from {running})) is not true"),
+        format!("(id < 0 or not exists (select from {running}))"),
+        format!("(select count(*) from {running}) = 0"),
+        "grp not in (select grp from job where st = 'run')".to_owned(),
+        "not exists (select from job where st = 'run')".to_owned(),
+        "exists (select from job r where r.id = 3 - j.id and r.st = 'new')".to_owned(),
+        "3 - id in (select id from job where st = 'new')".to_owned(),
+    ];
+    let setup = "create table job (id int primary key, grp int, st text);
+                 insert into job values (1, 1, 'new'), (2, 1, 'new')";
+    let count = "select 'running ' || count(*) from job where st = 'run'";
     for sets in [1, 2] {
-        let (mut world, other) = (queue(sets, 30), sets - 1);
-        world.expect(0, A, &[("begin", "BEGIN"), (claim, "job 2.")]);
-        world.expect(other, B, &[("begin", "BEGIN"), (claim, "job 10.")]);
-        world.expect(0, A, &[("commit", "COMMIT")]);
-        world.expect(other, B, &[("commit", "COMMIT")]);
+        let (mut world, other) = (replica_sets(sets), sets - 1);
+        world.connect(other, B);
+        world.expect(0, A, &[(setup, "INSERT 0 2")]);
+        for condition in &conditions {
+            let claim = format!(
+                "update job set st = 'run' where id = (select id from job j where st = 'new'
+                 and {condition} order by id limit 1 for update of j skip locked)"
+            );
+            world.expect(0, A, &[("begin", "BEGIN"), (&claim, "UPDATE 1")]);
+            world.expect(other, B, &[("begin", "BEGIN"), (&claim, "UPDATE 1")]);
+            world.expect(0, A, &[("commit", "COMMIT")]);
+            assert!(world.returns(other, B, "commit", "40001"), "{condition}");
+            world.expect(0, A, &[(count, "running 1"), ("update job set st = 'new'", "UPDATE 2")]);
+        }
     }
 }

@@ -198,7 +198,7 @@ impl<'p> NearestScan<'p> {
             table: &self.plan.table,
             source: ScanSource::new(Some(self.index), self.bucket),
             range: KeyRange { start, end: None },
-            skips_validation: self.plan.is_unvalidated,
+            skips_validation: self.plan.claim_mode.is_some(),
             filter: None,
         };
         let (mut rows, limit) = (Vec::<Bytes>::new(), context.slice.batch_rows());

@@ -563,7 +563,7 @@ impl<'p> TableScanExec<'p> {
                             table,
                             source: ScanSource::new(None, search.bucket),
                             range: KeyRange::default(),
-                            skips_validation: self.plan.is_unvalidated,
+                            skips_validation: self.plan.claim_mode.is_some(),
                             filter: None,
                         };
                         let (position, others) = (ScanPosition::default(), Vec::new().into_iter());
@@ -581,7 +581,7 @@ impl<'p> TableScanExec<'p> {
                 let mut bytes = 0;
                 while *at < end && bytes < BATCH_BYTES {
                     let (bucket, key) = &keys[*at];
-                    let row = match self.plan.is_unvalidated {
+                    let row = match self.plan.claim_mode.is_some() {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
@@ -826,7 +826,7 @@ fn start<'p>(
         let filter = residual.as_deref().or(plan.filter.as_ref());
         let filter = filter.filter(|_| context.reader.supports_filters());
         let filter = filter.and_then(|filter| exchange::portable_filter(filter, context));
-        let (filter, skips_validation) = (filter.map(|f| f.to_bytes()), plan.is_unvalidated);
+        let (filter, skips_validation) = (filter.map(|f| f.to_bytes()), plan.claim_mode.is_some());
         ScanRequest { table: &plan.table, source, range, skips_validation, filter }
     }))
 }

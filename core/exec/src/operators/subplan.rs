@@ -338,7 +338,7 @@ fn has_unannounced_reads(plan: &Physical) -> bool {
 fn may_interleave(plan: &Physical) -> bool {
     match plan {
         Physical::LockRows { .. } | Physical::Motion(_) => false,
-        Physical::Scan(scan) => !scan.is_unvalidated,
+        Physical::Scan(scan) => scan.claim_mode.is_none(),
         Physical::HashJoin(join) if join.keeps_table => may_interleave(&join.left),
         _ => plan.inputs().into_iter().all(may_interleave),
     }

@@ -337,7 +337,6 @@ code_struct!(TableScan {
     alias = String::new(),
     enforced = Vec::new(),
     claim_mode = None,
-    is_unvalidated = false,
     estimate = Default::default(),
     table_rows = 0.0,
     partition = None,

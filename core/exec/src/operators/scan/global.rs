@@ -51,8 +51,7 @@ impl<'p> GlobalScan<'p> {
             return None;
         };
         let index = &plan.table.indexes[*index];
-        let skips_locked_rows = plan.claim_mode.is_some() && !index.unique;
-        if plan.is_unvalidated || skips_locked_rows || !context.reader.spans_replica_sets() {
+        if plan.claim_mode.is_some() || !context.reader.spans_replica_sets() {
             return None;
         }
         let hidden = IndexTable::of(&plan.table, index)?;

@@ -506,15 +506,7 @@ impl Binder<'_> {
         let lists_sequences =
             matches!(&relation, Relation::Virtual(of) if of.name == "pg_sequences");
         let (alias, choice) = (name, None);
-        let scan = Logical::Scan(Scan {
-            relation,
-            alias,
-            conditions,
-            columns,
-            locking,
-            is_unvalidated: false,
-            choice,
-        });
+        let scan = Logical::Scan(Scan { relation, alias, conditions, columns, locking, choice });
         Ok((if lists_sequences { self.with_last_values(scan)? } else { scan }, scope))
     }
 

@@ -15,11 +15,11 @@
 //! ```
 
 use basalt_ast::{LockClause, LockStrength, LockWait};
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::relation_kind_name;
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::logical::{Join, JoinKind, LockedTable, MarkKind, OwnChanges, Scan};
+use basalt_plan::logical::{Join, JoinKind, LockedTable, OwnChanges, Scan};
 use basalt_plan::partition::Routing;
 use basalt_plan::{Logical, RowLock, RowLocking, WaitPolicy};
 
@@ -128,9 +128,6 @@ impl Binder<'_> {
     pub(super) fn lock_rows(&self, mut plan: Logical) -> SqlResult<Logical> {
         let width = plan.width();
         let mut tables = expose(&mut plan, self.context.catalog)?;
-        for queue in tables.iter().filter(|locked| locked.skips_rows()) {
-            exempt_existence_tests(&mut plan, queue.table.id, false);
-        }
         if !tables.is_empty() {
             let follows_changes = self.subqueries.iter().any(|subquery| {
                 matches!(subquery.body, SubqueryBody::Dml { is_referenced: true, .. })
@@ -144,26 +141,6 @@ impl Binder<'_> {
             project(&mut plan, 0..width);
         }
         Ok(plan)
-    }
-}
-
-/// Exempts from validation the scans of `queue` in the `EXISTS` and `NOT EXISTS` conditions of
-/// `plan`, which claims rows of that table with `SKIP LOCKED`. Such a condition reads the rows that
-/// other workers are claiming, which would otherwise conflict although they are skipped.
-fn exempt_existence_tests(plan: &mut Logical, queue: TableId, is_in_test: bool) {
-    let has_test = match plan {
-        Logical::Scan(Scan {
-            relation: Relation::Table(table), locking, is_unvalidated, ..
-        }) => {
-            *is_unvalidated |= is_in_test && table.id == queue && locking.is_none();
-            false
-        }
-        Logical::Join(join) => join.kind.is_left_only(),
-        Logical::Mark(mark) => mark.kind == MarkKind::Exists,
-        _ => false,
-    };
-    for (at, input) in plan.inputs_mut().into_iter().enumerate() {
-        exempt_existence_tests(input, queue, is_in_test || has_test && at > 0);
     }
 }
 
