@@ -180,6 +180,9 @@ pub struct Limits {
     /// sessions may use together, in bytes.
     #[serde(default = "working_memory")]
     pub working_memory: usize,
+    /// The size of a transaction's record, in bytes, up to which it can be replayed. With 0, none is.
+    #[serde(default = "replay_bytes")]
+    pub replay_bytes: usize,
     /// The iteration count for hashing new passwords, like PostgreSQL's `scram_iterations`.
     pub scram_iterations: u32,
     /// The amount of uncommitted log, in bytes, above which new writes wait for replication.
@@ -278,6 +281,10 @@ fn catch_up_log() -> u64 {
     1 << 40
 }
 
+fn replay_bytes() -> usize {
+    basalt_session::replay::REPLAY_BYTES
+}
+
 fn slice_rows() -> usize {
     SLICE_ROWS
 }
@@ -343,6 +350,7 @@ impl Default for Limits {
             scram_iterations: scram::DEFAULT_ITERATIONS,
             uncommitted: uncommitted_max(),
             slice_rows: slice_rows(),
+            replay_bytes: replay_bytes(),
             entry_rows: TURN_ROWS,
             page_rows: 1_024,
             buckets: DEFAULT_BUCKET_COUNT,

@@ -185,7 +185,9 @@ fn protocol_step(kind: &RequestKind) -> ProtocolStep {
         |notice: &OutcomeNotice| matches!(notice, OutcomeNotice::End { commit: Some(_), .. });
     match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
-        Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } => ProtocolStep::Write,
+        Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } | Restart { .. } => {
+            ProtocolStep::Write
+        }
         Sequence(_) => ProtocolStep::Statement,
         Draft(_) => ProtocolStep::Schema,
         Apply { then: Some(then), .. } if matches!(**then, Validate { .. }) => {

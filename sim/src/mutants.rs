@@ -141,7 +141,7 @@ fn recipe_for(name: &str) -> Recipe {
         "ServeStaleMirror" => &[Registers, Mirrors],
         "ForgetMirrorReads" => &[Lists, Mirrors],
         "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
-        "CommitUnvalidated" => &[Lists],
+        "CommitUnvalidated" | "ReplayUnchecked" => &[Lists],
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
         "LoseLastRow" => &[Plugin, Calm],

@@ -381,6 +381,7 @@ impl Wire for ErrorFields {
             context: None,
             undefined_function: None,
             quoted: None,
+            rival: None,
             is_raised: false,
         })
     }
@@ -406,7 +407,10 @@ const RETRY_REASON_MARKER: u8 = 0;
 const QUOTED_VALUES_MARKER: u8 = 1;
 /// The byte that precedes an error's context, which comes after its quoted values.
 const CONTEXT_MARKER: u8 = 2;
+/// The byte that precedes the other statement of a conflict, which comes after the context.
+const RIVAL_MARKER: u8 = 3;
 
+wire_struct!(RivalStatement { pid, user, query_id, text });
 wire_struct!(QuotedValues { table, owner, columns, values, redacted_detail });
 
 /// Reads a value that is present only if the next byte is `marker`.
@@ -432,6 +436,11 @@ impl Wire for SqlError {
             w.u8(CONTEXT_MARKER);
             context.write(w);
         }
+        if let Some(rival) = &self.fields.rival {
+            w.require_in_frame(crate::codec::FormatVersion(5));
+            w.u8(RIVAL_MARKER);
+            rival.write(w);
+        }
         self.state.write(w);
         self.message.write(w);
         self.fields.write(w);
@@ -440,10 +449,11 @@ impl Wire for SqlError {
         let retry_reason = read_marked(r, RETRY_REASON_MARKER)?;
         let quoted = read_marked(r, QUOTED_VALUES_MARKER)?;
         let context = read_marked(r, CONTEXT_MARKER)?;
+        let rival = read_marked(r, RIVAL_MARKER)?;
         Ok(SqlError {
             state: Wire::read(r)?,
             message: Wire::read(r)?,
-            fields: Box::new(ErrorFields { quoted, context, ..Wire::read(r)? }),
+            fields: Box::new(ErrorFields { quoted, context, rival, ..Wire::read(r)? }),
             retry_reason,
         })
     }

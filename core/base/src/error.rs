@@ -24,9 +24,22 @@ pub struct ErrorFields {
     /// The table values that `detail` contains, so that the client's instance can withhold the ones
     /// that the user may not read. Sent to other instances, but not to clients.
     pub quoted: Option<QuotedValues>,
+    /// The statement of another session that has caused a conflict. Sent to other instances, but not
+    /// to clients.
+    pub rival: Option<RivalStatement>,
     /// Whether a routine has raised the error, so that its SQLSTATE says nothing about the state of
     /// the transaction. Not sent to clients or other instances.
     pub is_raised: bool,
+}
+
+/// The other statement of a serialization failure or a deadlock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RivalStatement {
+    pub pid: i32,
+    pub user: UserId,
+    pub query_id: i64,
+    /// The text, which may contain secrets.
+    pub text: String,
 }
 
 /// The values of one table row that an error's detail quotes.
@@ -211,6 +224,12 @@ impl SqlError {
     pub fn with_detail(mut self, detail: impl Into<String>) -> SqlError {
         self.fields.detail = Some(detail.into());
         self
+    }
+
+    /// Appends a `line` to the detail.
+    pub fn add_detail(&mut self, line: &str) {
+        let earlier = self.fields.detail.take().map(|detail| detail + "\n");
+        self.fields.detail = Some(earlier.unwrap_or_default() + line);
     }
 
     /// Records which table values the error's detail contains.

@@ -3,6 +3,7 @@
 use crate::codec::{CodecResult, FormatVersion, Reader, Writer};
 use crate::encode::{Wire, wire_struct};
 use crate::ids::TransactionId;
+use crate::reservation::Reservation;
 
 /// A transaction's progress on one replica set. Every request carries it, so that the leader
 /// continues only from a state that matches the results that the client has seen.
@@ -45,6 +46,8 @@ pub struct TransactionProgress {
     /// Whether the transaction only reads and was promised the snapshot of its first query, which
     /// the leader must therefore not refresh. Since format 4.
     pub keeps_snapshot: bool,
+    /// The terms on which the statement reserves its reads, if it does. Since format 5.
+    pub reservation: Option<Reservation>,
 }
 
 /// The snapshot that a statement reads. It is an earlier one if the statement is a part of another.
@@ -92,6 +95,7 @@ impl Wire for TransactionProgress {
         self.snapshot_holder.write(w);
         Some(self.snapshot).filter(|snapshot| *snapshot != SnapshotRef::NEWEST).write(w);
         w.field_since(FormatVersion(4), &self.keeps_snapshot);
+        w.field_since(FormatVersion(5), &self.reservation);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
@@ -110,6 +114,7 @@ impl Wire for TransactionProgress {
             snapshot_holder: Wire::read(r)?,
             snapshot: Option::read(r)?.unwrap_or(SnapshotRef::NEWEST),
             keeps_snapshot: r.field_since(FormatVersion(4))?,
+            reservation: r.field_since(FormatVersion(5))?,
         })
     }
 }

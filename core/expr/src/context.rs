@@ -138,6 +138,12 @@ pub trait CatalogFunctions {
         None
     }
 
+    /// Returns the random bits that a function uses in place of the `fresh` ones. They differ only
+    /// while a transaction is replayed.
+    fn draw_random(&self, fresh: u64) -> u64 {
+        fresh
+    }
+
     /// Returns the next [hidden key](crate::hidden_key) with bits from `random`, or `None` if there
     /// is no sequence of them.
     fn next_hidden_key(&self, _random: u128) -> Option<u128> {

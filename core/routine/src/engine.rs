@@ -203,6 +203,9 @@ pub trait BuiltInFunctions {
     /// Evaluates `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     fn read_clock(&self, caller: Evaluation<'_>) -> Option<i64>;
 
+    /// Returns the random bits that a function uses in place of the `fresh` ones.
+    fn draw_random(&self, caller: Evaluation<'_>, fresh: u64) -> u64;
+
     /// Returns the hidden key of a new row, with bits from `random`.
     fn next_hidden_key(&self, caller: Evaluation<'_>, random: u128) -> Option<u128>;
 }

@@ -62,6 +62,8 @@ pub struct Frames {
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
     pub has_committed: bool,
+    /// The conflicts since the last commit.
+    pub contention: basalt_session::contention::Contention,
     /// The OID of the routine whose call is all that an autocommit statement does, until it is
     /// called.
     pub sole_call: Option<u32>,

@@ -528,6 +528,10 @@ impl CatalogFunctions for Callbacks<'_, '_> {
         self.with_calls(|calls, caller| calls.read_clock(caller))
     }
 
+    fn draw_random(&self, fresh: u64) -> u64 {
+        self.with_calls(|calls, caller| calls.draw_random(caller, fresh))
+    }
+
     fn next_hidden_key(&self, random: u128) -> Option<u128> {
         self.with_calls(|calls, caller| calls.next_hidden_key(caller, random))
     }

@@ -13,7 +13,6 @@
 use std::mem::swap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{NullSink, RowSink, SqlRunner};
@@ -40,8 +39,6 @@ use crate::wait;
 
 /// The number of steps after which a routine checks its time slice. Each counts as one row.
 const STEPS_PER_CHECK: usize = 128;
-/// The longest delay before a retry, in microseconds.
-const BACKOFF_MAX_US: u64 = 50_000;
 /// The maximum size of the notices that a routine keeps for its caller.
 const NOTICE_BYTES_MAX: usize = 16 << 20;
 /// The stack usage above which a nested routine gets a new fiber. The limits on nesting within one
@@ -284,8 +281,14 @@ impl RoutineContext<'_> {
         assert!(self.context.transaction.is_none(), "a transaction is already in progress");
         let transaction = self.engine.begin();
         transaction.enter_statement(is_read_committed);
+        transaction.reserve(self.frames.contention.reservation(), &self.context);
         self.context.transaction = Some(transaction);
         self.notifications_before = self.context.channels.statement_actions.borrow().count();
+        let tables = self.frames.contention.tables_to_lock();
+        if !tables.is_empty() {
+            let locking = self.engine.lock_contested(&self.context, tables, self.interrupt);
+            self.doomed = self.block_on(locking).err();
+        }
     }
 
     /// Returns the error that prevents the current transaction from committing, if there is one.
@@ -320,6 +323,7 @@ impl RoutineContext<'_> {
                 .map_err(|e| if is_conflict(&e) { not_retried() } else { e });
         }
         result?;
+        self.frames.contention = Default::default();
         if has_changes {
             self.context.routines.has_committed.set(true);
         }
@@ -391,21 +395,22 @@ impl RoutineContext<'_> {
     /// Prepares to repeat work that has failed with `error` and left nothing behind.
     ///
     /// # Errors
-    /// Returns `error` unless it is a conflict, and the first one is more recent than the leader
-    /// wait timeout.
+    /// Returns `error` unless it is a conflict with another transaction, or one with another cause
+    /// that has lasted for less than the leader wait timeout.
     pub fn retry(&mut self, error: SqlError, retries: &mut RetryPolicy) -> SqlResult<()> {
         let timeout = self.engine.leader_wait_timeout();
-        if error == not_retried() || !retries.allows_within(&error, self.engine.now(), timeout) {
+        let is_contended = self.frames.contention.record(&error);
+        let is_recent = retries.allows_within(&error, self.engine.now(), timeout);
+        if error == not_retried() || !(is_contended || is_recent) {
+            self.frames.contention = Default::default();
             return Err(error);
         }
         basalt_runtime::sometimes!("routine: retried after a conflict");
         if error.is_table_changed() {
             return self.block_on(self.engine.refresh_catalog(&error, self.interrupt));
         }
-        // A random delay keeps two transactions from conflicting again and again.
-        let longest_us = BACKOFF_MAX_US.min(100 << retries.retries().min(16));
-        let delay_us = 1 + draw(self.engine, |rng| rng.below(longest_us));
-        self.wait(wait::pause_for(self.engine, Duration::from_micros(delay_us)))
+        let delay = draw(self.engine, |rng| retries.backoff(rng));
+        self.wait(wait::pause_for(self.engine, delay))
     }
 
     /// Waits until everything that the routine has read or written is committed.

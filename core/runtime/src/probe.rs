@@ -49,6 +49,8 @@ canaries! {
     ForgetMirrorReads => "serializability replay",
     /// A transaction commits without validating its read set against later writes.
     CommitUnvalidated => "serializability",
+    /// A transaction continues after its replay, although the answers have changed.
+    ReplayUnchecked => "serializability",
     /// The primary participant reports a transaction as committed when it is only prepared.
     PresumeCommit => "serializability",
     /// A transaction does not add range scans to its read set.

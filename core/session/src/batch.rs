@@ -61,6 +61,11 @@ impl BatchState {
     pub fn is_empty(&self) -> bool {
         self.results.is_empty() && self.unbatched == 0
     }
+
+    /// Returns whether an execution ahead in the input is due to report an error.
+    pub fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
 }
 
 impl<E: Engine> Session<E> {
@@ -78,6 +83,7 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<bool> {
         if self.batch.is_empty() {
             self.batch = self.run_batch(name, prepared).await?;
+            self.client.journal.record_batch(&self.context);
         }
         let Some(result) = self.batch.results.pop_front() else {
             self.batch.unbatched = self.batch.unbatched.saturating_sub(1);

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
+use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
@@ -20,6 +21,7 @@ use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::listen_notify::Notification;
 use crate::output_queue::{CommitBarrier, OutputSegment};
+use crate::replay::journal::Journal;
 use crate::spooled_rows::SpooledRows;
 
 /// The detail with which a draining instance closes a session. Drivers rely on this text to repeat
@@ -53,6 +55,11 @@ pub(super) struct ClientStream {
     /// The offset in `out` at which the preamble of an upcoming reply starts (`ParseComplete`,
     /// `RowDescription`). The preamble is held back and sent together with that reply.
     preamble_start: Option<usize>,
+    /// The number of bytes that have left `out`, and thus the position of its first byte in the
+    /// whole output.
+    submitted: u64,
+    /// The record of the answers in the current transaction block.
+    pub journal: Journal,
     pub shared: Rc<SessionShared>,
     pub sessions: Rc<Sessions>,
     /// The space for large results, which is charged to the session after login.
@@ -98,6 +105,8 @@ impl ClientStream {
             message_memory: None,
             out,
             preamble_start: None,
+            submitted: 0,
+            journal: Journal::default(),
             current_user: PUBLIC,
             database: DatabaseId::DEFAULT,
             counters: Rc::default(),
@@ -315,24 +324,65 @@ impl ClientStream {
         self.connection.next_tag() == Some(b'S')
     }
 
-    /// Moves the buffered replies, except for a pending preamble, to the output queue. They are
-    /// sent once their commit barriers allow it.
+    /// Moves the buffered replies to the output queue, from which they are sent once their commit
+    /// barriers allow it. Keeps a pending preamble, and the replies that a replay may yet revise.
     pub fn submit_output(&mut self) {
-        if self.preamble_start == Some(0) && !self.out.has_barriers() {
+        let revisable = self.journal.revisable_from().and_then(|at| self.offset_of(at));
+        let revisable = revisable.filter(|_| self.out.bytes.len() <= SUBMIT_BYTES);
+        let kept_from = match (revisable, self.preamble_start) {
+            (Some(revisable), Some(preamble)) => Some(revisable.min(preamble)),
+            (revisable, preamble) => revisable.or(preamble),
+        };
+        if kept_from == Some(0) && !self.out.has_barriers() {
             return;
         }
-        let preamble = self.preamble_start.map(|at| self.out.bytes.split_off(at));
+        let kept = kept_from.map(|at| {
+            self.out.advance_barriers_to(at);
+            self.preamble_start = self.preamble_start.map(|start| start - at);
+            self.out.bytes.split_off(at)
+        });
+        self.submitted += self.out.bytes.len() as u64;
         self.shared.output.borrow_mut().append(&mut self.out);
-        if let Some(preamble) = preamble {
-            self.out.bytes = preamble;
-            self.preamble_start = Some(0);
+        if let Some(kept) = kept {
+            self.out.bytes = kept;
         }
     }
 
     /// Moves all buffered replies to the output queue, including a pending preamble.
     pub fn flush(&mut self) {
         self.preamble_start = None;
+        self.journal.release_replies();
         self.submit_output();
+    }
+
+    /// Returns the position in the whole output of the byte at `offset` in the reply buffer.
+    #[inline]
+    pub fn position_of(&self, offset: usize) -> u64 {
+        self.submitted + offset as u64
+    }
+
+    /// Returns the offset in the reply buffer of the byte at `position`, or `None` if it has left.
+    #[inline]
+    pub fn offset_of(&self, position: u64) -> Option<usize> {
+        position.checked_sub(self.submitted).map(|offset| offset as usize)
+    }
+
+    /// Records that a query has sent `bytes` past the reply buffer, starting with all its contents.
+    pub fn record_released(&mut self, bytes: usize) {
+        self.submitted += bytes as u64;
+        self.journal.release_replies();
+        self.end_reply();
+    }
+
+    /// Replaces the bytes in the `range` of the reply buffer, which must not split a message.
+    pub fn replace_output(&mut self, range: Range<usize>, bytes: &[u8]) {
+        self.out.advance_barriers_to(range.start);
+        self.preamble_start = self.preamble_start.and_then(|start| match start {
+            _ if start < range.start => Some(start),
+            _ => Some(start.checked_sub(range.end)? + range.start + bytes.len()),
+        });
+        self.out.bytes.splice(range, bytes.iter().copied());
+        self.out.memory.shrink_to(self.out.bytes.len());
     }
 
     /// Marks the messages written from now on, such as `ParseComplete`, as the preamble of an
@@ -401,6 +451,7 @@ impl ClientStream {
             self.send_notifications();
         }
         backend::ready_for_query(&mut self.out.bytes, status);
+        self.journal.release_replies();
         self.end_reply();
         self.block_has_barrier =
             std::mem::take(&mut self.has_barrier) && status == backend::IN_BLOCK;
@@ -495,6 +546,7 @@ impl ClientStream {
     /// Submits the buffered replies, then waits until the instance signals a change in the
     /// connection's state.
     async fn wait_for_change(&mut self) {
+        self.journal.release_replies();
         self.submit_output();
         let _ = self.shared.next_change(&self.sessions.spawner).await;
     }

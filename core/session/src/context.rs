@@ -44,7 +44,7 @@ pub struct SessionContext {
     /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The start time of the client's statement, in microseconds since 2000-01-01 UTC, or `None`
-    /// outside a routine.
+    /// if that is the time at which it is executed.
     pub statement_time: Option<i64>,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.
     pub transaction: Option<Rc<Transaction>>,
@@ -56,6 +56,12 @@ impl SessionContext {
         if let Some(transaction) = &self.transaction {
             transaction.lasting_calls.update(|count| count.saturating_add_signed(change));
         }
+    }
+
+    /// Returns whether the running statement is being replayed, and has recorded values to draw.
+    #[inline]
+    pub fn repeats_draws(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|own| !own.draws.borrow().recorded.is_empty())
     }
 
     /// Returns the context for internal statements. They run with superuser privileges, so only

@@ -238,6 +238,21 @@ pub trait StatementEngine: 'static {
         Box::pin(async { Ok(true) })
     }
 
+    /// Keeps other writers away from `tables` until the transaction of `context` ends, as far as its
+    /// user may.
+    ///
+    /// # Errors
+    /// As [`StatementEngine::lock_table`].
+    fn lock_contested<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        tables: &'a [TableId],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<()>> {
+        let _ = (context, tables, interrupt);
+        Box::pin(async { Ok(()) })
+    }
+
     /// Refreshes the optimizer's statistics of `tables`, or of the whole database for `None`.
     /// Returns a warning for each named table that it skips.
     ///
@@ -316,6 +331,32 @@ pub trait Engine: StatementEngine + Authenticator {
     ) -> impl Future<Output = Outcome> {
         let _ = group;
         self.execute(call, rows)
+    }
+
+    /// Undoes the `failed` transaction, and returns the one in which it is replayed. That has the
+    /// same start time, and no statements.
+    fn restart(
+        &self,
+        failed: &Transaction,
+        restart: Restart,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = Rc<Transaction>> {
+        let _ = interrupt;
+        if restart != Restart::AfterCommit {
+            self.roll_back(failed);
+        }
+        async { self.begin() }
+    }
+
+    /// Adds a `conflict` of the session `context` to the statistics and the log. Completes the
+    /// description in its `error`, which has been [redacted](StatementEngine::redact).
+    fn record_conflict(
+        &self,
+        context: &SessionContext,
+        conflict: Conflict<'_>,
+        error: &mut SqlError,
+    ) {
+        let _ = (context, conflict, error);
     }
 
     /// Returns whether this instance is currently not the leader of its replica set.
@@ -465,6 +506,28 @@ pub trait Engine: StatementEngine + Authenticator {
 
     /// Forwards a cancel request to the instance that hosts the session identified by `key`.
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
+}
+
+/// The state in which a transaction is replayed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Restart {
+    /// It is open, and should keep its row locks.
+    KeepingLocks,
+    /// It is open, and its row locks may be the cause of its failure.
+    ReleasingLocks,
+    /// Its commit has failed, and has ended it.
+    AfterCommit,
+}
+
+/// A serialization failure or a deadlock of a client's statement.
+#[derive(Clone, Copy, Debug)]
+pub struct Conflict<'a> {
+    /// The statement that has failed, which is `None` for the commit of an implicit block.
+    pub failed: Option<&'a Prepared>,
+    /// The earlier statement whose answer would now be different, if that is the cause.
+    pub changed: Option<&'a Prepared>,
+    /// Whether a replay has hidden the conflict from the client.
+    pub is_replayed: bool,
 }
 
 /// The wait policy for a lock request.

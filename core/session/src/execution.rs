@@ -20,6 +20,7 @@ use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::context::SessionContext;
 use crate::output_queue::{OutputSegment, outcome_unknown};
+use crate::replay::journal::{self, Obstacle, Reply};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::runner;
 use crate::spooled_rows::SpooledRows;
@@ -62,7 +63,12 @@ pub(super) async fn run<E: Engine>(
         RowDestination::Portal(rows) => (rows, true),
     };
     execution.context.routines.has_committed.set(false);
-    let tag = run_into(client, engine, execution, rows, is_kept).await?;
+    let (result, mark) = run_into(client, engine, execution, rows, is_kept).await;
+    if client.journal.is_recording() {
+        let is_revisable = !is_kept && rows.count() == 0;
+        journal::record_execution(client, execution, Reply { rows, mark, is_revisable }, &result);
+    }
+    let tag = result?;
     if is_kept || rows.is_exhausted() {
         return Ok(tag);
     }
@@ -90,13 +96,14 @@ pub(super) async fn send_result(
 
 /// Runs a statement and leaves its rows in `spooled`. Unless `always_spools` is set, it streams the
 /// first rows of a large query to the client, and leaves less than a block in the reply buffer.
-async fn run_into<E: Engine>(
+/// Returns the result, and the offset in that buffer from which the rest of the reply follows.
+pub(super) async fn run_into<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     execution: Execution<'_>,
     spooled: &mut SpooledRows,
     always_spools: bool,
-) -> SqlResult<Tag> {
+) -> (SqlResult<Tag>, usize) {
     let Execution { prepared, params, formats, context, timeout, result_bytes, result } = execution;
     let shared = client.shared.clone();
     let call = Call { prepared, params, context, interrupt: &shared.interrupt };
@@ -157,9 +164,10 @@ async fn run_into<E: Engine>(
                 wait(engine, &shared, &client.sessions, timeout, running).await
             };
             shared.waits_for_capacity.set(false);
-            if rows.finish(&mut outcome) {
+            if let released @ 1.. = rows.finish(&mut outcome) {
                 // The preamble has left the buffer with the first rows.
-                client.end_reply();
+                client.record_released(released);
+                client.journal.give_up(Obstacle::LargeResult);
                 mark = 0;
             }
             outcome
@@ -169,7 +177,7 @@ async fn run_into<E: Engine>(
         spooled.push_last(&client.out.bytes[mark..]);
         client.out.truncate(mark);
     }
-    conclude(client, engine, context, prepared, outcome, mark)
+    (conclude(client, engine, context, prepared, outcome, mark), mark)
 }
 
 /// Runs an `EXPLAIN ANALYZE` that has these `options`, and adds its execution time to its lines.
@@ -291,7 +299,7 @@ pub(super) fn enter_statement(context: &SessionContext, prepared: &Prepared) {
 }
 
 /// Returns whether `prepared` runs routines. A `COMMIT` is executed only to fire deferred triggers.
-fn runs_routines(prepared: &Prepared) -> bool {
+pub(super) fn runs_routines(prepared: &Prepared) -> bool {
     prepared.procedural.is_some()
         || matches!(
             prepared.plan,
@@ -305,7 +313,7 @@ fn send_routine_notices(client: &mut ClientStream, context: &SessionContext) {
 }
 
 /// Returns whether `prepared` is a query that neither writes nor locks rows.
-fn is_plain_query(prepared: &Prepared) -> bool {
+pub(super) fn is_plain_query(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
         && prepared.procedural.is_none()
         && prepared.access.relations.writes.is_empty()
@@ -372,7 +380,6 @@ pub(super) async fn commit<E: Engine>(
             outcome
         }
     };
-    client.count_transaction(outcome.result.is_ok());
     outcome.result = outcome
         .result
         .map_err(|error| engine.redact(client.current_user, client.database, None, &[], error));

@@ -25,8 +25,9 @@ use crate::message_loop::{Session, execution};
 use crate::parameter_domains::{self, ParameterDomains};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::producer::{Owner, Query};
+use crate::replay::journal::Obstacle;
 use crate::result_rows::{ResultFormats, may_have_text};
-use crate::retry::{RetryPolicy, RetryScope};
+use crate::retry::{RetryPolicy, RetryScope, is_conflict};
 use crate::transaction_block::in_failed_block;
 use crate::{query_text, row_handles, statement_metadata};
 
@@ -294,7 +295,19 @@ impl<E: Engine> Session<E> {
         self.enter_transaction(&prepared, is_last).await?;
         self.audit_statement(&prepared, &prepared.text, Some(name));
         let start = self.start_timing(&prepared);
-        let result = self.run_bound(name, &prepared, max_rows, is_last).await;
+        let mut replays = None;
+        let result = loop {
+            let attempt = self.begin_attempt(&prepared, replays.as_deref());
+            match self.run_bound(name, &prepared, max_rows, is_last).await {
+                Err(error) if is_conflict(&error) => {
+                    let recovering = self.recover(error, attempt, Some(&prepared), &mut replays);
+                    if let Err(error) = Box::pin(recovering).await {
+                        break Err(error);
+                    }
+                }
+                done => break done,
+            }
+        };
         self.end_timing(start, &prepared, &prepared.text, &result);
         result
     }
@@ -390,6 +403,7 @@ impl<E: Engine> Session<E> {
                 Box::pin(lazy_query::plan(frontend, &prepared, &params, wanted)).await?;
             match lazy_plan {
                 Some(plan) if has_block => {
+                    frontend.session.client.journal.give_up(Obstacle::Cursor);
                     let lazy =
                         Some(Box::pin(LazyQuery::open(frontend, &plan, &params, None)).await?);
                     let portal = self.portals.get_mut(name)?;

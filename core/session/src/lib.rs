@@ -35,7 +35,8 @@
 //! | `catalog_lease` | the statements that wait for a confirmation of the instance's catalog |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
 //! | [`runner`], `client_frontend` | the statement rules and utility statements of all callers, and their use by clients |
-//! | [`retry`] | the failures after which a statement or transaction runs again |
+//! | [`retry`], [`contention`] | the failures after which work runs again, and its growing priority |
+//! | [`replay`], [`draws`] | the replay of a transaction block, and the values that it repeats |
 //! | [`settings`] | run-time parameters |
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
@@ -64,9 +65,11 @@ pub mod batch;
 mod catalog_lease;
 mod client_frontend;
 mod client_stream;
+pub mod contention;
 mod context;
 mod copy;
 pub mod cursors;
+pub mod draws;
 mod early_settings;
 pub mod engine;
 mod execution;
@@ -92,6 +95,7 @@ mod planning;
 mod portal;
 mod producer;
 mod query_text;
+pub mod replay;
 mod replication;
 mod replication_client;
 pub mod result_rows;
@@ -119,9 +123,9 @@ mod transaction_block;
 
 pub use context::{SessionContext, session_values};
 pub use engine::{
-    BatchResult, BoundStatement, Call, CommandCompletion, Engine, FastPathResult, Interrupt,
-    InterruptReason, LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, StatementEngine,
-    Tag, depends_on_schema, starting, unless_interrupted,
+    BatchResult, BoundStatement, Call, CommandCompletion, Conflict, Engine, FastPathResult,
+    Interrupt, InterruptReason, LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall,
+    Restart, StatementEngine, Tag, depends_on_schema, starting, unless_interrupted,
 };
 pub use fairness::{TurnQueue, is_long_text, longest_statement};
 pub use handle::{FlushAction, SessionHandle};

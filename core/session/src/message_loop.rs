@@ -34,6 +34,8 @@ use crate::lifecycle::AuthenticatedClient;
 use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
 use crate::producer::Producer;
+use crate::replay::ConflictSite;
+use crate::replay::journal::Obstacle;
 use crate::result_rows::ResultFormats;
 use crate::routines::SessionRoutines;
 use crate::runner::{self, Caller};
@@ -62,6 +64,8 @@ pub(super) struct Session<E> {
     /// The query that is suspended between two fetches, if any.
     pub(super) producer: Option<Box<Producer>>,
     pub(super) batch: BatchState,
+    /// The statements of the conflict that is about to be reported, if there is one.
+    pub(super) conflict: Option<Box<ConflictSite>>,
     share: TurnQuota,
     /// The defaults from `ALTER DATABASE … SET` and `ALTER ROLE … SET`, until they are applied.
     role_settings: Vec<(String, String)>,
@@ -148,6 +152,7 @@ impl<E: Engine> Session<E> {
             portals: Portals::default(),
             producer: None,
             batch: BatchState::default(),
+            conflict: None,
             share: TurnQuota::default(),
             role_settings: database.settings,
             startup_settings: startup.settings,
@@ -270,6 +275,7 @@ impl<E: Engine> Session<E> {
             return self.reject_message(frame.tag, &error).await;
         }
         if self.client.take_failed_block() {
+            self.client.journal.give_up(Obstacle::RetractedReply);
             basalt_runtime::sometimes!(
                 "session: a block failed because its last reply was retracted"
             );
@@ -320,6 +326,7 @@ impl<E: Engine> Session<E> {
                 | Message::Terminate => Ok(()),
             };
             if let Err(error) = done {
+                let error = self.explained(error);
                 self.fail_block(&error);
                 return self.client.connection.skip_to_sync();
             }
@@ -356,6 +363,7 @@ impl<E: Engine> Session<E> {
             self.abort_block();
         }
         if let Err(error) = self.commit_implicit().await {
+            let error = self.explained(error);
             self.client.error(&error);
         }
         if self.block.is_none() {

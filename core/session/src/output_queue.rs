@@ -230,6 +230,14 @@ impl OutputSegment {
         self.memory.shrink_to(len);
     }
 
+    /// Makes the barriers that start after the offset `at` start there, so that the bytes from
+    /// there on can be moved.
+    pub fn advance_barriers_to(&mut self, at: usize) {
+        for (offset, _) in &mut self.barriers {
+            *offset = at.min(*offset);
+        }
+    }
+
     /// Holds the bytes from offset `at` on until `barrier` opens. Offsets must not decrease between
     /// calls.
     pub fn add_barrier(&mut self, at: usize, barrier: &CommitBarrier) {

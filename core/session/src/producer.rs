@@ -32,10 +32,11 @@ use bytes::Bytes;
 
 use crate::context::SessionContext;
 use crate::cursors::CursorRows;
-use crate::engine::{Call, Engine, FastPathResult, Interrupt, InterruptReason, Outcome};
+use crate::engine::{Call, Engine, FastPathResult, Interrupt, InterruptReason, Outcome, Tag};
 use crate::execution;
-use crate::message_loop::Session;
+use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
+use crate::replay::journal::{self, Obstacle, Reply};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::sessions::Sessions;
 use crate::spooled_rows::SpooledRows;
@@ -255,9 +256,22 @@ impl<E: Engine> Session<E> {
         let producer =
             Producer { owner, prepared: query.prepared.clone(), channel: channel.clone() };
         let (engine, context) = (self.engine.clone(), self.context.clone());
+        let (prepared, params, formats) =
+            (query.prepared.clone(), query.params.clone(), query.formats.clone());
         sessions.spawner.spawn(produce(engine, sessions.clone(), context, query, channel));
         let mut rows = SpooledRows::new(&self.client.spools);
-        self.run_producer(Box::new(producer), &mut rows, 1).await.map(|()| rows)
+        let started = self.run_producer(Box::new(producer), &mut rows, 1).await;
+        // Only a query that has ended at once has an answer that a replay can compare.
+        if self.producer.is_some() || started.is_err() {
+            self.client.journal.give_up(Obstacle::Cursor);
+        } else if self.client.journal.is_recording() {
+            let execution = execution(&self.context, &self.settings, &prepared, &params, &formats);
+            let tag = Ok(Tag { command: "SELECT", rows: Some(rows.count()) });
+            let reply =
+                Reply { rows: &rows, mark: self.client.out.bytes.len(), is_revisable: false };
+            journal::record_execution(&mut self.client, execution, reply, &tag);
+        }
+        started.map(|()| rows)
     }
 
     /// Lets `producer` add to `rows` until it has `needed` rows. Keeps the producer unless it ends.

@@ -62,7 +62,7 @@ impl ResultFormats {
 
     /// Returns the formats of the first `columns` columns as a bit mask, or `None` if the columns
     /// that share its highest bit have different formats.
-    fn compact(&self, columns: usize) -> Option<ColumnFormats> {
+    pub(crate) fn compact(&self, columns: usize) -> Option<ColumnFormats> {
         if self.codes.is_empty() {
             return Some(self.without_codes);
         }

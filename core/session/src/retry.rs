@@ -8,10 +8,12 @@
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlState};
-use basalt_runtime::Mono;
+use basalt_runtime::{Mono, Rng};
 
 /// The default limit of [`RetryPolicy::allows`].
 const RETRIES_MAX: u32 = 20;
+/// The longest delay before a retry, in microseconds.
+const BACKOFF_MAX_US: u64 = 50_000;
 
 /// The work that a retry repeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,7 +30,7 @@ pub enum RetryScope {
     Route,
     /// The planning of a statement.
     Plan,
-    /// A transaction of a routine or plugin, which plans and routes its statements again.
+    /// A transaction of a routine, a plugin or a replay, which plans and routes its statements again.
     Routine,
 }
 
@@ -80,6 +82,12 @@ impl RetryPolicy {
     /// Returns the number of retries that have been allowed.
     pub fn retries(&self) -> u32 {
         self.retries
+    }
+
+    /// Returns the delay before the next retry. It is random, so that two transactions do not
+    /// conflict again and again.
+    pub fn backoff(&self, rng: &mut Rng) -> Duration {
+        Duration::from_micros(1 + rng.below(BACKOFF_MAX_US.min(100 << self.retries.min(16))))
     }
 
     /// Returns whether to run the work again after `error`, and counts that retry. `is_reversible`

@@ -14,6 +14,7 @@
 //! | pending notifications | discarded | discarded | applied |
 //! | the names of custom settings, `currval` and `lastval` | kept | restored | applied |
 //! | prepared statements | kept | restored | never changed there |
+//! | the [draws](crate::draws) of its transaction | kept | discarded | applied |
 //! | new cursors | closed | closed | never left open there |
 //!
 //! The first column is PostgreSQL's behavior. Each operation names every field of its types, so
@@ -22,6 +23,7 @@
 use basalt_base::{SqlResult, wire_struct};
 
 use crate::context::SessionContext;
+use crate::draws::Draw;
 use crate::functions::replace_settings;
 use crate::listen_notify::ChannelAction;
 use crate::portal::Statements;
@@ -38,6 +40,8 @@ pub struct SessionMark {
     statements: Statements,
     /// The position in the order of cursors.
     cursors: u64,
+    /// The number of the draws of the running client statement.
+    draws: usize,
 }
 
 impl SessionMark {
@@ -66,9 +70,10 @@ pub struct SessionChanges {
     pub notifications: Vec<(String, String)>,
     /// The `currval` and `lastval` state, if that has changed.
     pub sequences: Option<SessionSequences>,
+    pub draws: Vec<Draw>,
 }
 
-wire_struct!(SessionChanges { defined, assignments, notifications, sequences });
+wire_struct!(SessionChanges { defined, assignments, notifications, sequences, draws });
 
 impl SessionContext {
     /// Returns the present state of the session.
@@ -80,16 +85,31 @@ impl SessionContext {
             sequences: self.sequences.borrow().clone(),
             statements: self.routines.statements.borrow().clone(),
             cursors: self.routines.cursors.borrow().mark(),
+            draws: self.draw_count(),
+        }
+    }
+
+    #[inline]
+    fn draw_count(&self) -> usize {
+        self.transaction.as_ref().map_or(0, |own| own.draws.borrow().drawn.len())
+    }
+
+    /// Discards the draws since `mark`, so that no replay repeats them.
+    pub fn forget_draws(&self, mark: &SessionMark) {
+        if let Some(transaction) = &self.transaction {
+            transaction.draws.borrow_mut().drawn.truncate(mark.draws);
         }
     }
 
     /// Undoes the changes since `mark`. Returns whether that has changed a setting, in which case
     /// the caller must derive its role and search path again.
     pub fn roll_back(&self, mark: &SessionMark, undo: Undo) -> bool {
-        let SessionMark { settings, channel_actions, sequences, statements, cursors } = mark;
+        let SessionMark { settings, channel_actions, sequences, statements, cursors, draws: _ } =
+            mark;
         self.channels.statement_actions.borrow_mut().truncate(*channel_actions);
         self.routines.cursors.borrow_mut().close_since(*cursors);
         if undo == Undo::Attempt {
+            self.forget_draws(mark);
             self.sequences.replace(sequences.clone());
             self.routines.statements.replace(statements.clone());
         }
@@ -117,13 +137,15 @@ impl SessionContext {
     pub fn changes_since(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
         let is_unchanged = self.settings.borrow().is_untouched_since(&mark.settings)
             && !self.has_notified_since(mark)
-            && *self.sequences.borrow() == mark.sequences;
+            && *self.sequences.borrow() == mark.sequences
+            && self.draw_count() == mark.draws;
         if is_unchanged { None } else { self.collect_changes(mark) }
     }
 
     fn collect_changes(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
-        // A statement that leaves either of the last two runs on its session's instance.
-        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _ } = mark;
+        // A statement that leaves a prepared statement or a cursor runs on its session's instance.
+        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _, draws } =
+            mark;
         let mut changes = SessionChanges::default();
         let own = self.settings.borrow();
         if !own.is_untouched_since(settings) {
@@ -137,6 +159,9 @@ impl SessionContext {
             changes.notifications.push((channel.clone(), payload.clone()));
         }
         changes.sequences = Some(self.sequences.borrow().clone()).filter(|now| now != sequences);
+        if let Some(transaction) = &self.transaction {
+            changes.draws = transaction.draws.borrow().drawn.get(*draws..).unwrap_or(&[]).to_vec();
+        }
         (changes != SessionChanges::default()).then(|| Box::new(changes))
     }
 
@@ -146,7 +171,12 @@ impl SessionContext {
     /// # Errors
     /// `54000` if the session would have too many notifications or custom settings.
     pub fn apply(&self, changes: SessionChanges) -> SqlResult<()> {
-        let SessionChanges { defined, assignments, notifications, sequences } = changes;
+        let SessionChanges { defined, assignments, notifications, sequences, draws } = changes;
+        if let Some(transaction) = &self.transaction {
+            for Draw { source, value } in draws {
+                transaction.draws.borrow_mut().add(source, value);
+            }
+        }
         if let Some(sequences) = sequences {
             self.sequences.replace(sequences);
         }

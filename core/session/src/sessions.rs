@@ -42,6 +42,10 @@ pub struct SessionLimits {
     pub portals: usize,
     /// The time allowed from connecting to completing authentication. Expiry is SQLSTATE 57014.
     pub login: Duration,
+    /// The size of a transaction's journal up to which it can be [replayed](crate::replay).
+    pub replay_bytes: usize,
+    /// The time for which a statement is repeated after failures that no other transaction causes.
+    pub retry_timeout: Duration,
     /// The limits that the instance enforces itself, and that sessions only show.
     pub instance: Option<InstanceSettings>,
 }
@@ -56,6 +60,8 @@ impl Default for SessionLimits {
             statements: 10_000,
             portals: 1_000,
             login: Duration::from_secs(60),
+            replay_bytes: crate::replay::REPLAY_BYTES,
+            retry_timeout: Duration::from_secs(10),
             instance: None,
         }
     }
@@ -77,6 +83,7 @@ pub struct Sessions {
     /// The session number at which the search for a free process ID starts.
     next_number: Cell<u32>,
     pub(super) counters: RefCell<SessionCounters>,
+    pub(super) contested_reads: RefCell<crate::replay::contested_reads::ContestedReads>,
     /// The counters of each database that has had a session, which its sessions update.
     pub(super) databases: RefCell<BTreeMap<DatabaseId, Rc<Cell<ActivityCounters>>>>,
     /// The latest result of [`Sessions::share_search_path`].
@@ -127,6 +134,7 @@ impl Sessions {
             instance,
             next_number: Cell::new(1 + first),
             counters: RefCell::default(),
+            contested_reads: RefCell::default(),
             databases: RefCell::default(),
             last_search_path: RefCell::default(),
         })

@@ -15,7 +15,7 @@ use crate::client_frontend::needs_finishing;
 use crate::message_loop::{Session, execution};
 use crate::query_text::{self, QueryStatements};
 use crate::result_rows::ResultFormats;
-use crate::retry::{RetryPolicy, RetryScope};
+use crate::retry::{RetryPolicy, RetryScope, is_conflict};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {
@@ -24,6 +24,7 @@ impl<E: Engine> Session<E> {
         // Any pending preamble belongs to an earlier message, not to this query.
         self.client.end_reply();
         if let Err(error) = self.run_query_string(sql).await {
+            let error = self.explained(error);
             self.abort_block();
             self.client.error(&error);
         }
@@ -95,9 +96,25 @@ impl<E: Engine> Session<E> {
         self.enter_transaction(&prepared, is_last).await?;
         self.audit_statement(&prepared, text, None);
         let timing = self.start_timing(&prepared);
-        let tag = self.run_replanning(text, &prepared, &constants).await;
+        let mut replays = None;
+        let tag = loop {
+            let attempt = self.begin_attempt(&prepared, replays.as_deref());
+            match self.run_replanning(text, &prepared, &constants).await {
+                Err(error) if is_conflict(&error) => {
+                    let recovering = self.recover(error, attempt, Some(&prepared), &mut replays);
+                    if let Err(error) = Box::pin(recovering).await {
+                        break Err(error);
+                    }
+                }
+                done => break done,
+            }
+        };
         let result = match tag {
-            Ok(tag) if is_last => self.commit_implicit().await.map(|()| tag),
+            Ok(tag) if is_last => {
+                let committed = self.commit_implicit().await;
+                let tag = self.client.journal.take_revised_tag().unwrap_or(tag);
+                committed.map(|()| tag)
+            }
             tag => tag.map_err(|error| basalt_parser::offset_error_position(error, sql, start)),
         };
         let result = result.map(|tag| complete(&mut self.client, tag));

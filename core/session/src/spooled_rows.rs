@@ -94,6 +94,11 @@ impl SpooledRows {
         self.spool.is_in_memory()
     }
 
+    /// Returns all blocks, none of which may have been read, or `None` if some are on disk.
+    pub(crate) fn blocks(&self) -> Option<impl Iterator<Item = &Bytes>> {
+        self.is_in_memory().then(|| self.spool.blocks_in_memory())
+    }
+
     /// Removes and returns all blocks. They must be in memory, and none may have been read.
     pub fn take_all(&mut self) -> impl Iterator<Item = Bytes> + use<> {
         let blocks = self.spool.take_all();

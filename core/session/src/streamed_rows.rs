@@ -70,7 +70,8 @@ pub(crate) struct StreamedRows<'a> {
     /// The outlet, or `None` if all rows must wait for the end of the statement.
     outlet: Option<&'a dyn Outlet>,
     buffered_bytes_max: usize,
-    has_released: bool,
+    /// The size of the messages that have been released.
+    released_bytes: usize,
 }
 
 impl<'a> StreamedRows<'a> {
@@ -80,18 +81,18 @@ impl<'a> StreamedRows<'a> {
         let is_eager = outlet.is_some()
             && basalt_runtime::buggify!("session: a small result is released early");
         let buffered_bytes_max = if is_eager { 0 } else { BUFFERED_BYTES_MAX };
-        StreamedRows { writer, outlet, buffered_bytes_max, has_released: false }
+        StreamedRows { writer, outlet, buffered_bytes_max, released_bytes: 0 }
     }
 
-    /// Ends the statement, and returns whether it has released any rows. If so, an error in its
-    /// `outcome` no longer asks for a retry.
-    pub fn finish(self, outcome: &mut Outcome) -> bool {
+    /// Ends the statement, and returns the number of bytes that it has released. If there are any, an
+    /// error in its `outcome` no longer asks for a retry.
+    pub fn finish(self, outcome: &mut Outcome) -> usize {
         if let Err(SqlError { retry_reason, .. }) = &mut outcome.result
-            && self.has_released
+            && self.released_bytes > 0
         {
             *retry_reason = None;
         }
-        self.has_released
+        self.released_bytes
     }
 }
 
@@ -129,7 +130,7 @@ impl RowSink for StreamedRows<'_> {
     }
 
     fn flow(&self) -> Option<Flow> {
-        let is_due = |bytes| self.has_released || bytes > self.buffered_bytes_max;
+        let is_due = |bytes| self.released_bytes > 0 || bytes > self.buffered_bytes_max;
         let flow = self.outlet?.flow();
         (flow == Flow::Closed || self.writer.releasable_bytes().is_some_and(is_due)).then_some(flow)
     }
@@ -144,7 +145,9 @@ impl RowSink for StreamedRows<'_> {
 
     fn release(&mut self) {
         let outlet = self.outlet.expect("the sink has a flow");
-        self.has_released = true;
-        self.writer.release(|messages| outlet.send(messages));
+        self.writer.release(|messages| {
+            self.released_bytes += messages.len();
+            outlet.send(messages);
+        });
     }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod delegation;
 mod guest;
 mod mirror;
+mod restart;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use basalt_base::{
-    ConstraintId, GroupId, SnapshotRef, SqlResult, TableId, Timestamp, TransactionId,
+    ConstraintId, GroupId, Reservation, SnapshotRef, SqlResult, TableId, Timestamp, TransactionId,
     TransactionProgress,
 };
 use basalt_cluster::draft::Draft;
@@ -27,6 +28,7 @@ use basalt_runtime::sorted_map::SortedMap;
 
 use crate::audit::PendingRecord;
 use crate::context::SessionContext;
+use crate::draws::Draws;
 use crate::follower_reads::TransactionFollowers;
 use crate::horizon::{Horizon, ReadReport};
 use crate::past_snapshot::PastSnapshot;
@@ -100,6 +102,8 @@ pub struct Transaction {
     shared_snapshot: RefCell<Option<SharedSnapshot>>,
     /// The earlier time that the transaction reads, if any. It never leaves that snapshot.
     past: OnceCell<Box<PastSnapshot>>,
+    /// Whether its leaders may still have the row locks of an earlier attempt.
+    is_restarted: Cell<bool>,
     /// The guard of a shared snapshot that the transaction has exported, and may since have left.
     exported_guard: RefCell<Option<Rc<Resolver<()>>>>,
     /// The positions of the leaders before the instant at which consistent reads were current.
@@ -174,6 +178,11 @@ pub struct Transaction {
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
     /// acquisition of a session-level advisory lock.
     pub lasting_calls: Cell<u64>,
+    pub draws: RefCell<Draws>,
+    /// Whether all leaders understand reservations.
+    pub may_reserve: Cell<bool>,
+    /// The terms on which the running client statement reserves its reads, if it does.
+    reservation: Cell<Option<Reservation>>,
     pub deferred_triggers: RefCell<DeferredTriggers>,
     /// The tracked ID, which survives a rollback to a savepoint.
     pub assigned_id: Cell<Option<AssignedId>>,
@@ -249,6 +258,7 @@ impl Transaction {
             first_read: Cell::default(),
             shared_snapshot: RefCell::default(),
             past: OnceCell::new(),
+            is_restarted: Cell::new(false),
             exported_guard: RefCell::default(),
             horizon: RefCell::default(),
             last_report: Cell::default(),
@@ -282,6 +292,9 @@ impl Transaction {
             is_confined: Cell::new(false),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),
+            draws: RefCell::default(),
+            may_reserve: Cell::new(false),
+            reservation: Cell::new(None),
             deferred_triggers: RefCell::default(),
             assigned_id: Cell::default(),
             audit_records: RefCell::default(),
@@ -335,7 +348,29 @@ impl Transaction {
             snapshot_holder,
             snapshot: self.snapshot.get(),
             keeps_snapshot: self.keeps_snapshot.get(),
+            reservation: self.reservation.get(),
         }
+    }
+
+    /// Makes the following statements of the session `context` reserve their reads on the terms of
+    /// `reservation`, or not at all.
+    #[inline]
+    pub fn reserve(&self, reservation: Option<Reservation>, context: &SessionContext) {
+        self.reservation.set(reservation.and_then(|reservation| {
+            let settings = context.settings.borrow();
+            // The wait must not be the reason that the statement times out.
+            let timeout_ms = settings.timeouts().statement.map_or(u128::MAX, |all| all.as_millis());
+            let wait_ms = (timeout_ms / 2).min(reservation.wait_ms.into()) as u16;
+            let is_validated = !settings.is_read_committed() && !settings.read_only();
+            (is_validated && self.may_reserve.get())
+                .then_some(Reservation { wait_ms, ..reservation })
+        }));
+    }
+
+    /// Returns whether the next statement reserves its reads, which only a leader can do.
+    #[inline]
+    pub fn reserves(&self) -> bool {
+        self.reservation.get().is_some()
     }
 
     /// Returns whether the transaction runs at READ COMMITTED instead of SERIALIZABLE.

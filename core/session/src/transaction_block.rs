@@ -32,20 +32,27 @@ use crate::client_frontend::ClientFrontend;
 use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;
 use crate::message_loop::Session;
+use crate::replay::journal::Obstacle;
 use crate::result_rows::ResultFormats;
+use crate::retry::is_conflict;
 use crate::runner::{self, only_in_block, standalone_command};
+use crate::sequences::SessionSequences;
 use crate::transaction::Transaction;
 
 /// The state of a session's current transaction block.
 #[derive(Debug)]
 pub(super) struct TransactionBlock {
-    transaction: Rc<Transaction>,
+    pub(super) transaction: Rc<Transaction>,
     pub(super) state: BlockState,
     /// Whether the running statement has started the block.
     is_new: bool,
-    savepoints: Vec<Savepoint>,
+    pub(super) savepoints: Vec<Savepoint>,
     /// The values assigned with `SET` before the block began, which a rollback restores.
-    settings: SettingOverrides,
+    pub(super) settings: SettingOverrides,
+    /// The `currval` state before the block began.
+    pub(super) sequences: SessionSequences,
+    /// The modes that `AND CHAIN` has given the block.
+    pub(super) chained_modes: Option<[String; 3]>,
     /// The block's pending `LISTEN`, `UNLISTEN` and `NOTIFY` actions.
     pub(super) channel_actions: Vec<ChannelAction>,
     /// The total size in bytes of the channel actions, including ones rolled back to a savepoint.
@@ -70,10 +77,10 @@ pub(super) enum BlockState {
 }
 
 #[derive(Debug)]
-struct Savepoint {
+pub(super) struct Savepoint {
     name: String,
     /// The number of statements completed before the savepoint.
-    completed_statements: u64,
+    pub(super) completed_statements: u64,
     settings: SettingOverrides,
     /// The number of [channel actions](TransactionBlock::channel_actions) at the savepoint.
     channel_actions_len: usize,
@@ -135,9 +142,8 @@ impl<E: Engine> Session<E> {
 
     fn start_block(&mut self, state: BlockState) {
         let transaction = self.engine.begin();
-        transaction.allow_followers(&self.context);
-        self.context.transaction = Some(transaction.clone());
-        self.client.shared.status.set_transaction(Some(transaction.clone()));
+        self.client.journal.begin(&self.client.sessions, &self.context.memory);
+        self.enter(&transaction);
         let settings = self.settings.borrow().overrides();
         self.settings.borrow_mut().begin_transaction();
         self.block = Some(TransactionBlock {
@@ -146,10 +152,21 @@ impl<E: Engine> Session<E> {
             is_new: true,
             savepoints: Vec::new(),
             settings,
+            sequences: self.context.sequences.borrow().clone(),
+            chained_modes: None,
             channel_actions: Vec::new(),
             channel_action_bytes: 0,
             memory: Memory::new(usize::MAX, &self.context.memory),
         });
+    }
+
+    /// Makes the session's statements run in `transaction`, which is that of its block.
+    #[inline]
+    pub(super) fn enter(&mut self, transaction: &Rc<Transaction>) {
+        transaction.allow_followers(&self.context);
+        transaction.draws.borrow_mut().is_recording = self.client.journal.is_intact();
+        self.context.transaction = Some(transaction.clone());
+        self.client.shared.status.set_transaction(Some(transaction.clone()));
     }
 
     /// Starts an implicit block, unless a block is already in progress.
@@ -183,6 +200,10 @@ impl<E: Engine> Session<E> {
         self.cancel_producer();
         let Some(block) = &mut self.block else { return };
         self.context.transaction = None;
+        self.client.journal.release_replies();
+        if self.client.has_failed() {
+            self.client.journal.give_up(Obstacle::RetractedReply);
+        }
         match block.state {
             BlockState::Failed => {}
             BlockState::Implicit => self.roll_back(),
@@ -208,6 +229,8 @@ impl<E: Engine> Session<E> {
     fn take_block(&mut self) -> Option<TransactionBlock> {
         self.time_transaction(false);
         self.context.transaction = None;
+        self.context.statement_time = None;
+        self.client.journal.end();
         self.portals.clear();
         self.block.take()
     }
@@ -228,11 +251,45 @@ impl<E: Engine> Session<E> {
             let held = Box::pin(runner::hold_cursors(frontend)).await;
             held.inspect_err(|_| self.roll_back())?;
         }
-        self.fire_deferred_triggers(true).await.inspect_err(|_| self.roll_back())?;
-        let Some(block) = self.take_block() else { return Ok(tag("COMMIT")) };
-        let timeout = self.settings.borrow().timeouts().statement;
-        let mut committed =
-            execution::commit(&mut self.client, &*self.engine, &block.transaction, timeout).await;
+        if self.block.is_none() {
+            return Ok(tag("COMMIT"));
+        }
+        let mut replays = None;
+        let mut committed = loop {
+            let mut attempt = self.begin_commit(replays.as_deref());
+            let mut committed = match self.client.journal.check_not_lost() {
+                Ok(()) => self.fire_deferred_triggers(true).await.map(|()| tag("COMMIT")),
+                Err(error) => Err(error),
+            };
+            if let (Ok(_), Some(block)) = (&committed, &self.block) {
+                self.time_transaction(false);
+                attempt.has_ended = true;
+                let timeout = self.settings.borrow().timeouts().statement;
+                let (client, engine) = (&mut self.client, &*self.engine);
+                committed = execution::commit(client, engine, &block.transaction, timeout).await;
+            }
+            let error = match committed {
+                Err(error) if is_conflict(&error) => {
+                    match Box::pin(self.recover(error, attempt, None, &mut replays)).await {
+                        Ok(()) => continue,
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+                done => break done,
+            };
+            // An unknown outcome must not be rolled back.
+            if !attempt.has_ended {
+                self.roll_back();
+                return Err(error);
+            }
+            break Err(error);
+        };
+        self.client.count_transaction(committed.is_ok());
+        if committed.is_ok() {
+            self.learn_from_commit();
+        }
+        let block = self.take_block().expect("the block outlasts its commit");
         if let Err(error) = &committed
             && error.state == SqlState::TransactionResolutionUnknown
         {
@@ -304,6 +361,8 @@ impl<E: Engine> Session<E> {
         match (block.state, &prepared.plan, standalone_command(&prepared.plan)) {
             (BlockState::Failed, Plan::Session(stmt), _) if is_transaction_exit(stmt) => Ok(()),
             (BlockState::Failed, ..) => Err(in_failed_block()),
+            (_, Plan::Session(stmt), _) if is_transaction_exit(stmt) => Ok(()),
+            _ if let Err(error) = self.client.journal.check_not_lost() => Err(error),
             (BlockState::Open, _, Some(command)) => {
                 let message = format!("{command} cannot run inside a transaction block");
                 Err(SqlError::new(SqlState::ActiveSqlTransaction, message))
@@ -376,9 +435,24 @@ impl<E: Engine> Session<E> {
         params: &[Datum],
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
+        let utility = self.client.journal.begin_utility(stmt);
+        let result = self.run_session_statement(stmt, prepared, params, formats).await;
+        if utility {
+            self.client.journal.end_utility(&self.context, prepared, result.as_ref().err());
+        }
+        result
+    }
+
+    async fn run_session_statement(
+        &mut self,
+        stmt: &SessionStmt,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        formats: &ResultFormats,
+    ) -> SqlResult<Tag> {
         match stmt {
             SessionStmt::Begin { modes, start } => {
-                self.begin(*modes)?;
+                self.begin(prepared, *modes)?;
                 Ok(tag(if *start { "START TRANSACTION" } else { "BEGIN" }))
             }
             SessionStmt::Commit { chain } => self.end_block("COMMIT", *chain).await,
@@ -449,7 +523,7 @@ impl<E: Engine> Session<E> {
                 // The block begins first, so that an error keeps the next statements from reading
                 // the present.
                 if *command != "SET" {
-                    self.begin(TransactionModes::default())?;
+                    self.begin(prepared, TransactionModes::default())?;
                 }
                 Box::pin(self.read_past(time, *modes)).await.map(|()| tag(command))
             }
@@ -458,7 +532,7 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    fn begin(&mut self, modes: TransactionModes) -> SqlResult<()> {
+    fn begin(&mut self, prepared: &Arc<Prepared>, modes: TransactionModes) -> SqlResult<()> {
         match &mut self.block {
             Some(block) if block.state == BlockState::Implicit => block.state = BlockState::Open,
             Some(_) => {
@@ -467,6 +541,9 @@ impl<E: Engine> Session<E> {
                 self.client.notice(&Notice::warning(warning));
             }
             None => self.start_block(BlockState::Open),
+        }
+        if modes != TransactionModes::default() {
+            self.client.journal.record_utility(&self.context, prepared);
         }
         self.settings.borrow_mut().set_modes(SetScope::Local, modes)
     }
@@ -517,7 +594,8 @@ impl<E: Engine> Session<E> {
         if let Some(modes) = modes {
             self.wait_for_commit().await?;
             self.start_block(BlockState::Open);
-            self.settings.borrow_mut().chain_modes(modes)?;
+            self.settings.borrow_mut().chain_modes(modes.clone())?;
+            self.block.as_mut().expect("the block has just started").chained_modes = Some(modes);
         }
         Ok(ended)
     }

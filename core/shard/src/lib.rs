@@ -44,6 +44,7 @@ pub mod bucket_load;
 pub mod feed;
 pub mod index_build;
 pub mod reader;
+pub mod recent_writers;
 pub mod replica;
 pub mod row_locks;
 pub mod schema_change;

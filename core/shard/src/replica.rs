@@ -89,6 +89,7 @@ pub struct ShardReplica {
     pub clock: HybridClock,
     pub receipts: Receipts,
     pub load: BucketLoad,
+    pub recent_writers: crate::recent_writers::RecentWriters,
     /// The change feed as of `applied`.
     pub feed: FeedLog,
     /// The disk reads that the feed needs before the next entry can be applied.
@@ -345,6 +346,7 @@ impl ShardReplica {
             clock,
             receipts: Receipts::default(),
             load: BucketLoad::default(),
+            recent_writers: Default::default(),
             feed: position.feed,
             replaced_rows: ReplacedRowReads::default(),
             deferred_reads: ReplacedRowReads::default(),

@@ -865,6 +865,31 @@ impl RowLocks {
         }
     }
 
+    /// Keeps the locks of `transaction` until it ends, whatever it rolls back, and cancels its wait.
+    pub fn keep_until_end(&mut self, transaction: TransactionId) {
+        self.stop_waiting(transaction);
+        for (statement, _) in self.held.get_mut(&transaction).into_iter().flatten() {
+            *statement = 0;
+        }
+    }
+
+    /// Returns the transactions whose locks conflict with a write of the row `key`.
+    pub fn holders_of(&self, key: &LockKey) -> impl Iterator<Item = TransactionId> {
+        self.rows.get(key).into_iter().flat_map(|lock| lock.blockers(None, RowLock::NoKeyUpdate))
+    }
+
+    /// Returns the locked rows and values, each with its holder.
+    pub fn all_held(&self) -> impl Iterator<Item = (TransactionId, &LockKey)> {
+        self.held.iter().flat_map(|(id, held)| held.iter().map(|(_, lock)| (*id, &lock.key)))
+    }
+
+    /// Returns the holders of the lock for which `transaction` waits, if it does.
+    pub fn blockers_of(&self, transaction: TransactionId) -> impl Iterator<Item = TransactionId> {
+        let wanted = self.wanted_locks.get(&transaction);
+        let wanted = wanted.and_then(|(_, row)| Some((self.rows.get(&row.key)?, row.mode)));
+        wanted.into_iter().flat_map(move |(lock, mode)| lock.blockers(Some(transaction), mode))
+    }
+
     /// Returns whether locks of ended transactions have yet to be released.
     pub fn is_releasing(&self) -> bool {
         !self.releasing.is_empty()

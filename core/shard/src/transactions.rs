@@ -58,6 +58,7 @@ mod overlay;
 mod past_snapshot;
 mod read_committed;
 mod recording;
+mod reservations;
 mod retained_snapshots;
 mod rollback;
 mod shared_snapshot;
@@ -102,6 +103,7 @@ pub use errors::{
 };
 pub use mirror::{MirrorHold, MirrorReads, MirrorTransaction};
 use missing_writes::MissingWrites;
+pub use reservations::Turn;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
@@ -124,6 +126,7 @@ pub struct Transactions {
     open: SortedMap<TransactionId, Box<OpenTransaction>>,
     pub locks: RowLocks,
     pub table_locks: TableLocks,
+    reservations: reservations::Reservations,
     /// The counter from which local transaction ids are allocated.
     next: Cell<u64>,
     /// The numbers of the open transactions that this instance's clients started.
@@ -693,12 +696,41 @@ impl Transactions {
 
     /// Discards a transaction's state and releases its locks and bucket pin.
     pub fn close(&mut self, id: TransactionId) {
-        self.open.remove(&id);
+        self.discard(id);
+        self.locks.release(id);
+    }
+
+    /// Discards all that the transaction `id` has on this leader except its row locks, and returns
+    /// its state.
+    #[inline]
+    fn discard(&mut self, id: TransactionId) -> Option<Box<OpenTransaction>> {
+        let open = self.open.remove(&id);
         self.may_spill &= !self.open.is_empty();
         self.bucket_pins.remove(&id);
         self.opening.remove(&id);
-        self.locks.release(id);
         self.table_locks.release(id);
+        self.release_reservation(id);
+        open
+    }
+
+    /// Discards the reads and writes of the transaction of `progress`, which is about to be
+    /// replayed, but keeps its row locks until it ends. Ignores a delayed request.
+    pub fn restart(&mut self, shard: &mut ShardReplica, progress: TransactionProgress, now: Mono) {
+        let id = progress.id;
+        let term = shard.leader_term();
+        if !self
+            .open
+            .get(&id)
+            .is_some_and(|open| open.term == term && open.attempt < progress.attempt)
+        {
+            return;
+        }
+        assert!(shard.ledger.transaction(id).is_none(), "a prepared transaction is restarted");
+        let memory = self.discard(id).expect("the transaction is open").memory;
+        memory.shrink_to(self.locks.held_by(id) * LOCK_BYTES);
+        self.locks.keep_until_end(id);
+        let restarted = Box::new(OpenTransaction::new(shard, progress, now, memory));
+        self.open.get_or_insert_with(id, || restarted);
     }
 
     /// Closes the transactions that `may_close` accepts and whose session's memory is revoked.

@@ -156,6 +156,8 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
     let limits = SessionLimits {
         message_bytes: state.env.config.limits.message,
         result_bytes: state.env.config.limits.statement_memory,
+        replay_bytes: state.env.config.limits.replay_bytes,
+        retry_timeout: state.env.config.times.leader_wait_timeout,
         instance: Some(state.env.config.settings()),
         ..SessionLimits::default()
     };

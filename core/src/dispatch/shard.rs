@@ -154,6 +154,10 @@ pub async fn handle_request(
             commit::start_rollback(instance, transaction);
             Ok(None)
         }
+        ShardRequest::Restart { transaction } => {
+            commit::restart::restart_here(&mut instance.borrow_mut(), transaction);
+            Ok(None)
+        }
         ShardRequest::Unlock { transaction, number, mode, rows } => {
             let rows = apply::lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
             instance.borrow_mut().transactions.unlock(transaction, number, mode, &rows);

@@ -493,6 +493,19 @@ impl StatementEngine for InstanceEngine {
         })
     }
 
+    fn lock_contested<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        tables: &'a [TableId],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<()>> {
+        boxed(move || async move {
+            let Some(transaction) = &context.transaction else { return Ok(()) };
+            let owners = Owners { instance: &self.instance, transaction, interrupt };
+            owners.lock_contested(context, tables).await
+        })
+    }
+
     fn analyze<'a>(
         &'a self,
         context: &'a SessionContext,
@@ -571,6 +584,15 @@ impl Engine for InstanceEngine {
             execute(&self.instance, call, Some(&first), rows).await
         };
         remote_row::read(&self.instance, call, group, rows, resume)
+    }
+
+    async fn restart(
+        &self,
+        failed: &Transaction,
+        restart: basalt_session::Restart,
+        interrupt: &Interrupt,
+    ) -> Rc<Transaction> {
+        boxed(|| commit::restart::restart(&self.instance, failed, restart, interrupt)).await
     }
 
     fn is_follower(&self) -> bool {

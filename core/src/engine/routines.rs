@@ -97,6 +97,9 @@ impl RoutineEngine for InstanceEngine {
         is_last: bool,
         interrupt: &'a Interrupt,
     ) -> Task<'a, SqlResult<Option<Vec<SqlResult<BatchResult>>>>> {
+        if context.repeats_draws() {
+            return Box::pin(async { Ok(None) });
+        }
         Box::pin(run_batch::execute(&self.instance, context, statements, is_last, interrupt))
     }
 
@@ -238,6 +241,10 @@ impl BuiltInFunctions for BuiltIns {
 
     fn read_clock(&self, caller: Evaluation<'_>) -> Option<i64> {
         self.with_calls(caller, |calls| calls.read_clock())
+    }
+
+    fn draw_random(&self, caller: Evaluation<'_>, fresh: u64) -> u64 {
+        self.with_calls(caller, |calls| calls.draw_random(fresh))
     }
 
     fn next_hidden_key(&self, caller: Evaluation<'_>, random: u128) -> Option<u128> {

@@ -141,6 +141,9 @@ pub(super) async fn run(
             || access.effects.reads_connection
             || reads_session_views(call.prepared)
             || access.is_internal
+            // Only this instance has the values that a replay repeats.
+            || call.context.repeats_draws()
+                && (access.effects.uses_sequences || !access.relations.writes.is_empty())
             || commits && converts_rows(call),
         commits,
         now: began,

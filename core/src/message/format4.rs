@@ -207,7 +207,7 @@ impl Response {
 
     /// Translates the response to a single statement. Returns an error if that is all of it.
     pub(super) fn from_executed(mut executed: Executed) -> Result<Response, SqlError> {
-        let SessionChanges { defined, assignments, notifications, sequences } =
+        let SessionChanges { defined, assignments, notifications, sequences, .. } =
             *executed.changes.unwrap_or_default();
         if let Some(StatementOutput { tag, rows, notices, report }) = executed.outputs.pop() {
             let (command, count) = tag.to_wire();

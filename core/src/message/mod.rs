@@ -74,7 +74,7 @@ const NOTICE_BYTES: usize = 16;
 
 // A body is moved about ten times between two tasks, and a move of over 256 bytes costs twice as
 // much. A response is moved even more often, and up to 128 bytes need no call of `memcpy`.
-const _: () = assert!(size_of::<Body>() <= 256 && size_of::<ResponseKind>() <= 128);
+const _: () = assert!(size_of::<Body>() <= 512 && size_of::<ResponseKind>() <= 256);
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]

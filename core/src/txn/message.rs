@@ -60,6 +60,8 @@ pub enum ShardRequest {
     ApplyHeld { transaction: TransactionProgress, waiter: WaitingSession },
     /// Rolls back the statements that `transaction` no longer includes, and releases their locks.
     RollBackTo { transaction: TransactionProgress },
+    /// Discards the reads and writes of a transaction before its replay, but keeps its row locks.
+    Restart { transaction: TransactionProgress },
     /// Releases the locks that the current statement has taken on the given rows. `number`
     /// increases with each such request of an attempt.
     Unlock { transaction: TransactionProgress, number: u64, mode: RowLock, rows: Vec<RowLocator> },
@@ -516,6 +518,10 @@ impl Wire for ShardRequest {
                 put!(w, 24, transaction, batch, on_conflict, then)
             }
             ShardRequest::RollBackTo { transaction } => put!(w, 11, transaction),
+            ShardRequest::Restart { transaction } => {
+                w.require(basalt_base::format::FormatVersion(5));
+                put!(w, 114, transaction)
+            }
             ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
@@ -672,6 +678,7 @@ impl Wire for ShardRequest {
                 ShardRequest::Apply { transaction, batch, on_conflict, then }
             }
             11 => ShardRequest::RollBackTo { transaction: Wire::read(r)? },
+            114 => ShardRequest::Restart { transaction: Wire::read(r)? },
             51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },

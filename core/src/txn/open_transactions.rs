@@ -14,7 +14,9 @@ use basalt_parser::identifiers::QualifiedName;
 use basalt_runtime::{PeerAddr, WorkKind};
 use basalt_shard::ShardReplica;
 use basalt_shard::feed::LoggedWrites;
-use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::row_locks::Locker;
+use basalt_shard::transactions::{Transactions, Turn, transaction_lost};
+use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_types::schema::{Deferral, TableRef};
 
@@ -179,6 +181,24 @@ impl State {
     pub fn may_write(&mut self, id: TransactionId) -> bool {
         let Ok((transactions, shard)) = self.transactions_and_shard() else { return false };
         transactions.may_write(shard, id)
+    }
+
+    /// Reserves the `reads` of a statement, as [`Transactions::reserve`] does.
+    #[inline]
+    pub fn reserve(
+        &mut self,
+        progress: &TransactionProgress,
+        reads: &ReadSet,
+        may_wait: bool,
+    ) -> Option<Turn> {
+        let shard = self.replicas.shard.as_ref().filter(|_| progress.reservation.is_some())?;
+        self.transactions.reserve(shard, progress, reads, may_wait, self.env.now.mono)
+    }
+
+    /// Returns whether the statement of `progress` has waited for its turn on this leader. Its reads
+    /// on other replica sets may then be outdated, so its coordinator must validate them.
+    pub fn has_queued(&self, progress: TransactionProgress) -> bool {
+        self.transactions.queued_since(Locker::for_statement(progress)).is_some()
     }
 
     /// Aborts the open transactions of the sessions on the instance at `peer`.

@@ -187,6 +187,11 @@ impl Spool {
         self.disk.as_ref().is_none_or(|disk| disk.unwritten == disk.first)
     }
 
+    /// Returns the blocks that are in memory, in order.
+    pub fn blocks_in_memory(&self) -> impl Iterator<Item = &Bytes> {
+        self.blocks.iter().flatten()
+    }
+
     /// Removes and returns all blocks, which must be [in memory](Spool::is_in_memory).
     pub fn take_all(&mut self) -> impl Iterator<Item = Bytes> + use<> {
         assert!(self.is_in_memory(), "blocks on disk would be lost");

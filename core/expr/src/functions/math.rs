@@ -411,7 +411,9 @@ fn random(context: &EvalContext) -> SqlResult<Datum> {
     let Ok(mut rng) = context.rng.try_borrow_mut() else {
         return Err(SqlError::internal("random number generator is already borrowed"));
     };
-    Ok(Datum::Float8((rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64))
+    let fresh = rng.next_u64();
+    let bits = context.catalog.map_or(fresh, |functions| functions.draw_random(fresh));
+    Ok(Datum::Float8((bits >> 11) as f64 / (1u64 << 53) as f64))
 }
 
 fn numeric_binary(

@@ -55,7 +55,21 @@ fn encoding_number(name: &str) -> i32 {
     if is_utf8 { 6 } else { -1 }
 }
 
+/// Fills `bytes` with random bits, which a replay of the transaction repeats.
 pub(super) fn random_bytes(bytes: &mut [u8], context: &EvalContext) -> SqlResult<()> {
+    fresh_random_bytes(bytes, context)?;
+    let Some(functions) = context.catalog else { return Ok(()) };
+    for chunk in bytes.chunks_mut(size_of::<u64>()) {
+        let (mut word, length) = ([0; size_of::<u64>()], chunk.len());
+        word[..length].copy_from_slice(chunk);
+        let drawn = functions.draw_random(u64::from_le_bytes(word));
+        chunk.copy_from_slice(&drawn.to_le_bytes()[..length]);
+    }
+    Ok(())
+}
+
+/// Fills `bytes` with random bits that are not recorded for a replay.
+pub(super) fn fresh_random_bytes(bytes: &mut [u8], context: &EvalContext) -> SqlResult<()> {
     let Ok(mut rng) = context.rng.try_borrow_mut() else {
         return Err(SqlError::internal("random number generator is already borrowed"));
     };

@@ -63,7 +63,7 @@ fn row_version(context: &EvalContext) -> SqlResult<Datum> {
 
 fn hidden_key(context: &EvalContext) -> SqlResult<Datum> {
     let mut random = [0; 16];
-    random_bytes(&mut random, context)?;
+    super::session::fresh_random_bytes(&mut random, context)?;
     let random = u128::from_be_bytes(random);
     let next = context.catalog.and_then(|functions| functions.next_hidden_key(random));
     // The rows of a fragment have no order within their statement.

@@ -33,6 +33,8 @@ impl Transaction {
         self.is_read_committed.set(progress.is_read_committed);
         self.keeps_snapshot.set(progress.keeps_snapshot);
         self.snapshot.set(progress.snapshot);
+        self.reservation.set(progress.reservation);
+        self.draws.get_mut().is_recording = true;
         if progress.has_global_snapshot {
             self.take_global_snapshot();
         }

@@ -15,6 +15,9 @@ impl Transaction {
     /// Returns whether the transaction depends on no leader, so that a mirror can serve it.
     pub fn may_read_mirror(&self) -> bool {
         self.participant_count() == 0
+            && !self.is_restarted.get()
+            // Only the leader keeps reservations.
+            && !self.reserves()
             && !self.has_locked()
             && !self.has_draft()
             && !self.has_global_snapshot()

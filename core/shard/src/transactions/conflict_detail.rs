@@ -69,7 +69,12 @@ impl<'a> ConflictingWrite<'a> {
     }
 
     fn to_error(&self, shard: &ShardReplica) -> SqlError {
-        let (error, store) = (read_conflict(), &shard.store);
+        let (mut error, store) = (read_conflict(), &shard.store);
+        let committed = match self.writer {
+            Writer::Prepared(_) => Timestamp::MAX,
+            Writer::Committing(stamp) | Writer::Committed(stamp) => stamp,
+        };
+        error.fields.rival = shard.recent_writers.find(self.table, self.key, committed);
         let Some(table) = store.table(self.table) else { return error };
         let mut versions = store.versions(self.table, self.bucket, self.key);
         let row = self.row.or_else(|| versions.find_map(|version| version.row));

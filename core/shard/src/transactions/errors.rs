@@ -14,6 +14,7 @@ pub fn read_conflict() -> SqlError {
 /// Returns `error` with the row or the reason that the serialization failure `cause` names, if any.
 pub fn with_conflict_of(mut error: SqlError, cause: SqlError) -> SqlError {
     error.fields.quoted = cause.fields.quoted;
+    error.fields.rival = cause.fields.rival;
     error.fields.detail = cause.fields.detail.or(error.fields.detail);
     error
 }

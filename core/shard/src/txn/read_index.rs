@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp, Wire, wire_struct};
+use basalt_base::{
+    BucketId, IndexId, TableFilter, TableId, TierBuckets, Timestamp, Wire, wire_struct,
+};
 use basalt_exec::constraints::constraint_locks;
 use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
@@ -33,6 +35,9 @@ const RANGES_MAX: usize = 65_536;
 const WRITES_MAX: usize = 250_000;
 /// The maximum number of rows whose versions [`ReadIndex::newest_change`] looks up per table.
 const VERSION_LOOKUPS_MAX: usize = 64;
+
+/// The maximum number of ranges per table or index that a statement reserves.
+const RESERVED_RANGES_MAX: usize = 1_000;
 
 /// The information about the rows of its point lookups that a statement's result contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +76,7 @@ pub struct ReadSource {
 }
 
 /// A set of disjoint key ranges, ordered by start key.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct RangeSet {
     ends: BTreeMap<Key, RangeEnd>,
     /// The heap bytes of the start and end keys.
@@ -276,6 +281,34 @@ impl ReadIndex {
             }
             ranges.ends.into_iter().for_each(|(start, end)| known.add(start, end));
         }
+    }
+
+    /// Returns the ranges of `tables`, or `None` if there are none.
+    pub fn reservable(&self, tables: TableFilter) -> Option<Box<ReadIndex>> {
+        let ranges = self.ranges.iter().filter(|(source, ranges)| {
+            tables.contains(source.table) && ranges.ends.len() <= RESERVED_RANGES_MAX
+        });
+        let ranges: BTreeMap<_, _> = ranges.map(|(of, ranges)| (*of, ranges.clone())).collect();
+        (!ranges.is_empty()).then(|| Box::new(ReadIndex { ranges, ..ReadIndex::default() }))
+    }
+
+    /// Returns whether a range of primary keys of `table` contains `key`.
+    pub fn has_key(&self, table: TableId, key: &[u8]) -> bool {
+        self.table_ranges(table).any(|(of, ranges)| of.index.is_none() && ranges.contains(key))
+    }
+
+    /// Returns whether a range overlaps one that `other` has in the same table or index.
+    pub fn overlaps(&self, other: &ReadIndex) -> bool {
+        self.ranges.iter().any(|(source, own)| {
+            other.table_ranges(source.table).any(|(of, theirs)| {
+                of.index == source.index && (own.has_start_of(theirs) || theirs.has_start_of(own))
+            })
+        })
+    }
+
+    /// Returns the first bucket of each table that was scanned as a whole.
+    pub fn scan_starts(&self) -> impl Iterator<Item = BucketId> {
+        self.scanned_buckets.iter().map(|buckets| buckets.first())
     }
 
     /// Returns the approximate memory usage in bytes.
@@ -515,6 +548,11 @@ impl RangeSet {
             return only.as_slice() == key;
         }
         self.at_or_before(key).is_some_and(|(start, end)| end.covers(start, key))
+    }
+
+    /// Returns whether one of the ranges of `other` starts within this set.
+    fn has_start_of(&self, other: &RangeSet) -> bool {
+        other.ends.keys().any(|start| self.contains(start.as_slice()))
     }
 
     fn add(&mut self, mut start: Key, mut end: RangeEnd) {

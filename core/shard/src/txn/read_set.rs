@@ -23,7 +23,7 @@
 //! The buckets that were read are also recorded, because migrating a bucket invalidates its reads.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{BucketId, TableId, TierBuckets, Timestamp, Wire};
+use basalt_base::{BucketId, TableFilter, TableId, TierBuckets, Timestamp, Wire};
 use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
@@ -49,7 +49,7 @@ pub struct ReadSet {
 }
 
 /// A lookup of one primary key.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct PointRead {
     table: TableId,
     bucket: BucketId,
@@ -230,6 +230,36 @@ impl ReadSet {
                 None => self.add_presence(table, bucket, key.as_slice()),
             }
         }
+    }
+
+    /// Returns the part of the reads of `tables` that a reservation covers. It leaves out existence
+    /// checks, because any number of transactions can share the parent of a foreign key.
+    pub fn reservable(&self, tables: TableFilter) -> ReadSet {
+        let is_covered = |read: &&PointRead| read.columns.is_some() && tables.contains(read.table);
+        ReadSet {
+            points: self.points.iter().filter(is_covered).cloned().collect(),
+            key_bytes: 0,
+            index: self.index.as_ref().and_then(|index| index.reservable(tables)),
+        }
+    }
+
+    /// Returns whether both sets have a key of the same table or index. Reads that have reached one
+    /// row through different indexes are not detected.
+    pub fn overlaps(&self, other: &ReadSet) -> bool {
+        let has_in_ranges = |reads: &ReadSet, read: &PointRead| {
+            reads.index.as_ref().is_some_and(|index| index.has_key(read.table, read.key.as_slice()))
+        };
+        let is_listed = |read: &PointRead| {
+            other.points.iter().any(|theirs| theirs.is_of(read.table, read.key.as_slice()))
+        };
+        self.points.iter().any(|read| is_listed(read) || has_in_ranges(other, read))
+            || other.points.iter().any(|read| has_in_ranges(self, read))
+            || matches!((&self.index, &other.index), (Some(own), Some(its)) if own.overlaps(its))
+    }
+
+    /// Returns the first bucket of each table that was scanned as a whole.
+    pub fn scan_starts(&self) -> impl Iterator<Item = BucketId> {
+        self.index.iter().flat_map(|index| index.scan_starts())
     }
 
     /// Returns the approximate memory usage in bytes.

@@ -22,6 +22,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, RowLock};
+use basalt_session::contention::Contention;
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::not_repeatable;
@@ -50,6 +51,9 @@ use crate::wait::{self, boxed, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
+/// The same number for a query that reserves its reads. Its transaction is expected to write, which
+/// an old snapshot would prevent.
+const RESERVING_ATTEMPTS: u32 = 10;
 
 /// Executes a distributed statement to completion, and commits it if it is an autocommit statement.
 pub async fn run(
@@ -119,6 +123,7 @@ pub async fn run(
         return Ok(outcome.tag);
     }
     let (mut retry, mut lost_deadlocks) = (RetryPolicy::new(RetryScope::Transaction), 0);
+    let mut contention = Contention::default();
     loop {
         if lost_deadlocks > 0 {
             deadlocks::favor_next_transaction(&mut instance.borrow_mut(), lost_deadlocks);
@@ -130,9 +135,18 @@ pub async fn run(
         transaction.begin_statement();
         let (is_query, is_optimistic) =
             (is_read_only(statement.prepared), retry.retries() < OPTIMISTIC_ATTEMPTS);
+        let mut locked = Ok(());
+        if !is_query && retry.retries() >= OPTIMISTIC_ATTEMPTS {
+            transaction.reserve(contention.reservation(), statement.context);
+            let owners = Owners { instance, transaction: &transaction, interrupt };
+            let tables = contention.tables_to_lock();
+            locked = boxed(|| owners.lock_contested(statement.context, tables)).await;
+            transaction.begin_statement();
+        }
         // A single query is the same at every isolation level.
-        let result = if is_query
-            && (!is_optimistic || retry.retries() == 0 && is_paged(statement, rows))
+        let result = if let Err(error) = locked {
+            Err(error)
+        } else if is_query && (!is_optimistic || retry.retries() == 0 && is_paged(statement, rows))
         {
             let tables = statement.prepared.access.tables().collect();
             boxed(|| {
@@ -175,8 +189,10 @@ pub async fn run(
         };
         commit::forget(instance, &transaction);
         let is_moving = done.as_ref().is_err_and(SqlError::is_bucket_not_owned);
+        let is_reversible = statement.side_effects.is_reversible();
+        let is_contended = is_reversible && done.as_ref().is_err_and(|of| contention.record(of));
         match done {
-            Err(error) if retry.allows(&error, statement.side_effects.is_reversible()) => {
+            Err(error) if retry.allows(&error, is_reversible) || is_contended => {
                 lost_deadlocks += u32::from(error.state == SqlState::DeadlockDetected);
             }
             done => return done,
@@ -226,7 +242,9 @@ async fn run_in_transaction(
         (false, true) => RetryScope::SnapshotQuery,
         (false, false) => RetryScope::Statement,
     });
-    let mut retry = if may_take_snapshot { retry } else { retry.at_most(OPTIMISTIC_ATTEMPTS) };
+    let optimistic_attempts =
+        if transaction.reserves() { RESERVING_ATTEMPTS } else { OPTIMISTIC_ATTEMPTS };
+    let mut retry = if may_take_snapshot { retry } else { retry.at_most(optimistic_attempts) };
     // Once a page has been sent, a conflict with it would fail the whole `COPY`.
     let is_report = statement.context.settings.borrow().read_only()
         || statement.prepared.access.is_page
@@ -241,7 +259,7 @@ async fn run_in_transaction(
                 Ok(()) => run_once(instance, statement, transaction, interrupt, rows).await,
                 Err(error) => Err(error),
             }
-        } else if may_take_snapshot && (needs_snapshot || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
+        } else if may_take_snapshot && (needs_snapshot || retry.retries() >= optimistic_attempts) {
             let all = Vec::new();
             boxed(|| run_on_global_snapshot(instance, statement, transaction, interrupt, all, rows))
                 .await

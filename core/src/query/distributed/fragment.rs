@@ -26,7 +26,7 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
-use basalt_shard::row_locks::LockRequest;
+use basalt_shard::row_locks::{LockRequest, Locker};
 use basalt_shard::transactions::{BucketHold, Transactions, transaction_lost};
 use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::{AsOf, GcPin};
@@ -42,6 +42,7 @@ use crate::replicas::Replicas;
 use crate::rpc::stream_reader::StreamReader;
 use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
+use crate::txn::locks::lock_wait::wait_for_turn;
 use crate::txn::locks::table_admission::wait_for_tables;
 use crate::txn::open_transactions::stored_table;
 use crate::txn::reads::follower_read_index::wait_for_writer;
@@ -187,8 +188,18 @@ impl FragmentRunner<'_> {
                 }
                 continue;
             }
+            let turn = instance.borrow_mut().reserve(&progress, &finished.reads, is_repeatable);
+            if let Some(turn) = turn {
+                drop((finished, snapshot));
+                let locker = Locker::for_statement(progress);
+                wait_for_turn(instance, turn, locker, waiter, interrupt).await?;
+                if !instance.borrow().serves_reads_of(progress.id) {
+                    return Ok(None);
+                }
+                continue;
+            }
             let reads = std::mem::take(&mut finished.reads);
-            if in_doubt.is_none() {
+            if in_doubt.is_none() && !instance.borrow().has_queued(progress) {
                 finished.response.report = read_report(
                     &instance.borrow().replicas,
                     progress,

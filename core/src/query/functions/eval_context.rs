@@ -7,6 +7,7 @@ use basalt_expr::hidden_key::tick_of;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::user_function::not_procedural;
 use basalt_expr::{CatalogFunctions, EvalContext};
+use basalt_session::draws::DrawSource;
 use basalt_session::settings::{SESSION_AUTHORIZATION, Settings, is_transaction_mode};
 use basalt_types::{Datum, lsn};
 
@@ -144,6 +145,11 @@ impl CatalogFunctions for CallContext<'_> {
         self.expect_sequence_values(sequence, calls);
     }
 
+    fn draw_random(&self, fresh: u64) -> u64 {
+        let bits = self.recorded_draw(DrawSource::Random).unwrap_or(fresh.cast_signed());
+        self.record_draw(DrawSource::Random, bits).cast_unsigned()
+    }
+
     fn next_hidden_key(&self, random: u128) -> Option<u128> {
         self.statement.side_effects.random.next_hidden_key(random).or_else(|| {
             self.with_state(|state| {
@@ -157,7 +163,7 @@ impl CatalogFunctions for CallContext<'_> {
     /// is later, because the instance's clock stands still during a turn.
     fn read_clock(&self) -> Option<i64> {
         let own = &self.statement.side_effects.clock_time;
-        self.with_state(|state| {
+        let fresh = self.with_state(|state| {
             let (now, shared) = (state.env.now.wall.since_2000(), &state.query.clock_time);
             let is_near = |time: &i64| *time < now + CLOCK_LEAD_MAX_US;
             let previous = own.get().max(shared.get().filter(is_near));
@@ -166,7 +172,9 @@ impl CatalogFunctions for CallContext<'_> {
             if is_near(&time) {
                 shared.set(Some(time));
             }
-            Some(time)
-        })
+            time
+        });
+        let time = self.recorded_draw(DrawSource::Clock).unwrap_or(fresh);
+        Some(self.record_draw(DrawSource::Clock, time))
     }
 }

@@ -15,7 +15,7 @@ use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::{BucketHold, Transactions};
+use basalt_shard::transactions::{BucketHold, Transactions, Turn};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -132,6 +132,8 @@ pub enum AttemptOutcome {
     HeldBack,
     /// The statement needs a row that another transaction has locked.
     Blocked(LockRequest),
+    /// The statement must wait for its turn at rows that another transaction has reserved.
+    Reserved(Turn),
     /// The statement read rows that this prepared transaction may change, so it must wait for the
     /// transaction's outcome.
     InDoubt(TransactionId),

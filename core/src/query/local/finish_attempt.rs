@@ -13,6 +13,7 @@ use basalt_types::RowWrite;
 
 use super::attempt::{AttemptOutcome, StatementAttempt, reads_fixed_snapshot};
 use super::blind_update::{revealed_by, revealed_index};
+use super::turns::{record_writer, take_turn};
 use crate::cold::spill::wait_until_spilled;
 use crate::message::WaitingSession;
 use crate::query::statement::Statement;
@@ -326,13 +327,19 @@ impl State {
         if let Err(error) = self.disk_space.check(&self.env, &self.replicas, &outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));
         }
+        if let Some(turn) = take_turn(self, attempt, &outcome.writes) {
+            return AttemptOutcome::Reserved(turn);
+        }
         if attempt.locks_many_rows()
             || is_large(&outcome.writes, self.env.config.limits.entry_rows)
             || outcome.orders.iter().map(RowOrder::row_bytes).sum::<usize>() > TURN_BYTES
         {
             return match self.admission().yields_to_handover(attempt) {
                 true => AttemptOutcome::HeldBack,
-                false => AttemptOutcome::Large(outcome),
+                false => {
+                    record_writer(&mut self.replicas, attempt.statement, &outcome.writes);
+                    AttemptOutcome::Large(outcome)
+                }
             };
         }
         let mut requests = Vec::new();
@@ -347,6 +354,7 @@ impl State {
         if let Some(end) = self.recheck_locked_rows(attempt, wait) {
             return end;
         }
+        record_writer(&mut self.replicas, attempt.statement, &outcome.writes);
         if let Some(progress) = &attempt.transaction {
             self.transactions.record_orders(progress, &outcome.writes, &outcome.orders);
             let wait = wait.and_then(|observed| {

@@ -28,6 +28,7 @@ pub mod local_slice;
 pub mod on_follower;
 pub mod point_query;
 pub mod streaming;
+mod turns;
 
 use crate::txn::locks::{migration_gate, table_admission};
 use std::cell::RefCell;
@@ -60,7 +61,7 @@ use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::definitions::check_definitions;
-use crate::txn::locks::lock_wait::wait_for_row;
+use crate::txn::locks::lock_wait::{wait_for_row, wait_for_turn};
 use crate::txn::locks::write_admission::{self, WriteDelay};
 use crate::wait;
 
@@ -291,6 +292,17 @@ pub async fn run(
                     return Some((Err(error), None));
                 }
             }
+            AttemptOutcome::Reserved(turn) => {
+                // The holder of the reservation may need the locked tables.
+                exclusive = None;
+                let held = locks.get_or_insert_with(|| StatementLocks::new(instance, context));
+                let waiter = WaitingSession::from_context(context);
+                let waiting =
+                    wait::boxed(|| wait_for_turn(instance, turn, held.locker, waiter, interrupt));
+                if let Err(error) = waiting.await {
+                    return Some((Err(error), None));
+                }
+            }
             AttemptOutcome::Blocked(row) if row.wait == WaitPolicy::Fail => {
                 return Some((Err(row_locked_error(&instance.borrow().replicas, row.key.0)), None));
             }
@@ -404,6 +416,7 @@ impl Drop for StatementLocks<'_> {
             && let Ok(mut state) = self.instance.try_borrow_mut()
         {
             state.transactions.locks.release(self.locker.id);
+            state.transactions.release_reservation(self.locker.id);
         }
     }
 }
@@ -586,7 +599,7 @@ impl State {
             {
                 basalt_runtime::sometimes!("statement: a deferrable key needs the coordinator");
                 attempt.error_locks.clear();
-                attempt.statement.side_effects.give_back_values(self);
+                attempt.statement.side_effects.give_back_values(self, attempt.statement.context);
                 advanced = Poll::Ready(Err(SqlError::needs_coordinator()));
             }
             // The statement runs again in batches, and must get the same sequence values.
@@ -595,7 +608,7 @@ impl State {
                     && attempt.statement.prepared.may_be_oversized() =>
             {
                 basalt_runtime::sometimes!("statement: a write outgrows its memory");
-                attempt.statement.side_effects.give_back_values(self);
+                attempt.statement.side_effects.give_back_values(self, attempt.statement.context);
             }
             // A statement removes the entries of global indexes without reading them, so no read
             // has found out whether their buckets are local.
@@ -644,6 +657,11 @@ impl State {
                         .conflict_before_error(error_locks, attempt.lock_owner)
                 {
                     return Poll::Ready(AttemptOutcome::Blocked(row));
+                }
+                if result.is_ok()
+                    && let Some(turn) = turns::take_turn(self, attempt, &[])
+                {
+                    return Poll::Ready(AttemptOutcome::Reserved(turn));
                 }
                 let wait = self.replicas.uncommitted_index(attempt.observed);
                 if let Some(end) = self.lock_result_rows(attempt, wait) {

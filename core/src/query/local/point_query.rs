@@ -75,6 +75,7 @@ impl State {
             _ if basalt_runtime::buggify!("statement: a point read takes the general path") => None,
             None => point(&self.replicas, &mut self.query, plan, call.params, Timestamp::MAX, sink),
             Some(_) if touches.locks_any_rows() || touches.relations.reads_sequence => None,
+            Some(transaction) if transaction.reserves() => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
     }

@@ -10,6 +10,7 @@ use basalt_catalog::catalog::Access;
 use basalt_expr::function;
 use basalt_planner::bind::is_temporary;
 use basalt_session::Transaction;
+use basalt_session::draws::DrawSource;
 use basalt_types::Datum;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::privilege::Privileges;
@@ -191,7 +192,8 @@ impl CallContext<'_> {
         }
         let effects = self.statement.side_effects;
         let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
-        let prefetched = is_prefetched.then(|| effects.next_prefetched(id)).flatten();
+        let recorded = self.recorded_draw(DrawSource::Sequence(id));
+        let prefetched = recorded.or_else(|| is_prefetched.then(|| effects.next_prefetched(id))?);
         let value = match (self.mode, prefetched) {
             (CallMode::Pure(_), _) => return Err(self.stop()),
             (CallMode::DryRun(_), Some(value)) => return Ok(value),
@@ -205,7 +207,7 @@ impl CallContext<'_> {
         };
         let statement = &self.statement;
         statement.side_effects.change_sequences(statement.context).record_nextval(id, value);
-        Ok(value)
+        Ok(self.record_draw(DrawSource::Sequence(id), value))
     }
 
     fn next_local(&self, state: &State, table: &TableDef) -> SqlResult<i64> {

@@ -61,7 +61,7 @@ impl State {
             self.replicas.sole_owner(statement.context.database).is_some()
                 || home_owner_for(&self.replicas, &statement).is_some()
         };
-        if has_draft || is_packed || has_one_owner() {
+        if has_draft || is_packed || statement.context.repeats_draws() || has_one_owner() {
             return BTreeMap::new();
         }
         let (time, slice) =

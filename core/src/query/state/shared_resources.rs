@@ -13,7 +13,7 @@ use basalt_types::Datum;
 #[derive(Debug)]
 pub struct StatementResources {
     pub(in crate::query) plans: PlanCache,
-    pub(in crate::query) key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// An empty buffer for the encoded rows of a forwarded statement.
     pub(crate) result_rows: Vec<u8>,
     /// An empty buffer for the parameters of a forwarded read by key.

@@ -6,6 +6,7 @@ use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, TableId};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
 use basalt_session::Transaction;
+use basalt_session::draws::DrawSource;
 use basalt_session::functions::SessionFunctions;
 use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::Datum;
@@ -143,6 +144,27 @@ impl<'a> CallContext<'a> {
             };
             SessionFunctions { context, catalog: Some(&ring_functions) }.call(function, args)
         })
+    }
+
+    /// Returns the value that the statement's earlier execution drew from `source` at this point, if
+    /// its transaction is being replayed.
+    pub fn recorded_draw(&self, source: DrawSource) -> Option<i64> {
+        let transaction = self.statement.context.transaction.as_ref()?;
+        let recorded = transaction.draws.borrow().recorded(source);
+        recorded.filter(|_| !matches!(self.mode, CallMode::DryRun(_)))
+    }
+
+    /// Records for a replay that the statement has drawn `value` from `source`, and returns it.
+    pub fn record_draw(&self, source: DrawSource, value: i64) -> i64 {
+        let Statement { context, side_effects, .. } = self.statement;
+        if let Some(transaction) = &context.transaction
+            && transaction.draws.borrow().is_recording
+            && !matches!(self.mode, CallMode::DryRun(_))
+        {
+            side_effects.mark_session(context);
+            transaction.draws.borrow_mut().add(source, value);
+        }
+        value
     }
 
     /// Refuses a call because of the mode, and returns the error that ends the execution.

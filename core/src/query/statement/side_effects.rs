@@ -199,13 +199,17 @@ impl SideEffects {
     /// Undoes an attempt on the fast path, which has not waited, so that not even a sequence value
     /// is lost. No other task may have run since the attempt began.
     pub fn roll_back_fast_path(&self, state: &State, context: &SessionContext) {
-        self.give_back_values(state);
+        self.give_back_values(state, context);
         self.restore_session(context);
     }
 
     /// Frees the sequence values of an abandoned attempt, so that the next attempt leaves no gap. A
     /// sequence that another statement has used since keeps its state.
-    pub fn give_back_values(&self, state: &State) {
+    pub fn give_back_values(&self, state: &State, context: &SessionContext) {
+        // A replay must not use a value that another statement can get.
+        if let Some(mark) = self.attempt.borrow().as_ref().and_then(|own| own.mark.as_ref()) {
+            context.forget_draws(mark);
+        }
         for range in self.attempt.borrow_mut().iter_mut().flat_map(|own| own.allocated.drain(..)) {
             state.query.sequences.borrow_mut().give_back(range);
         }

@@ -23,6 +23,7 @@ pub mod local_commit;
 pub mod one_round;
 pub mod outcomes;
 pub mod participant;
+pub mod restart;
 pub mod unsent_writes;
 
 use basalt_base::{

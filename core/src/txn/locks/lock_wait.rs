@@ -15,7 +15,7 @@ use basalt_exec::constraints::constraint_locks::is_pseudo_bucket;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, LockWaitOutcome, Locker, deadlock};
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Turn, transaction_lost};
 
 use super::deadlocks;
 use super::table_admission::{TableUse, wait_for_tables};
@@ -37,6 +37,8 @@ pub enum LockConflict {
     Table(Vec<TableId>),
     /// A table lock of another transaction conflicts with this use of a table.
     TableLock(TableUse),
+    /// Another transaction has reserved one of the rows.
+    Reserved(Turn),
 }
 
 /// A transaction that must lock rows on this replica set, and may wait for them.
@@ -65,6 +67,9 @@ impl LockAcquirer<'_> {
                 Some(LockConflict::Row(row)) => {
                     wait_for_row(instance, row, locker, waiter, interrupt).await?;
                 }
+                Some(LockConflict::Reserved(turn)) => {
+                    wait_for_turn(instance, turn, locker, waiter, interrupt).await?;
+                }
                 Some(LockConflict::Prepared(id)) => {
                     let resolved =
                         |deadline| wait_for_resolution(instance, id, deadline, interrupt);
@@ -87,6 +92,35 @@ impl LockAcquirer<'_> {
             }
         }
     }
+}
+
+/// Waits until the `turn` of `locker` has come, or its time is up. `lock_timeout` does not apply,
+/// because the statement has not asked for a lock.
+///
+/// # Errors
+/// The error of `interrupt`.
+pub async fn wait_for_turn(
+    instance: &InstanceHandle,
+    turn: Turn,
+    locker: Locker,
+    waiter: WaitingSession,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    {
+        let state = &mut *instance.borrow_mut();
+        state.transactions.join_queue(locker, turn, state.env.now.mono);
+        state.begin_wait(waiter.pid, WaitEvent::TransactionEnd, None);
+    }
+    let is_queued = move |state: &State| state.transactions.is_queued(locker.id, turn);
+    wait::unless_interrupted(interrupt, wait::while_blocked(instance, turn.until, is_queued)).await;
+    let state = &mut *instance.borrow_mut();
+    state.end_wait(waiter.pid);
+    state.transactions.leave_queue(locker.id);
+    // A transaction that has ended meanwhile would never remove its place in the queue.
+    if locker.statement > 0 && !state.transactions.contains(locker.id) {
+        state.transactions.release_reservation(locker.id);
+    }
+    interrupt.check()
 }
 
 /// Waits until `locker` is granted the lock on `row`, or the lock is free.

@@ -14,13 +14,15 @@ use std::sync::Arc;
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
 };
+use basalt_catalog::catalog::Access;
 use basalt_cluster::RingState;
 use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::draft::Draft;
 use basalt_runtime::Mono;
-use basalt_session::{Interrupt, LockWait, Transaction};
+use basalt_session::{Interrupt, LockWait, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 
 use super::table_admission::lock_timeout;
@@ -272,6 +274,31 @@ impl Owners<'_> {
                 _ => return Ok(true),
             }
         }
+    }
+
+    /// Keeps other writers away from the `tables` on which the work of the session `context` keeps
+    /// conflicting. Omits those that its user could not lock with `LOCK TABLE`.
+    ///
+    /// # Errors
+    /// As [`Owners::lock`].
+    pub async fn lock_contested(
+        &self,
+        context: &SessionContext,
+        tables: &[TableId],
+    ) -> SqlResult<()> {
+        let wait = LockWait::AtMost(context.settings.borrow().timeouts().lock);
+        let any = Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE;
+        for id in tables {
+            let catalog = self.instance.borrow().replicas.committed_catalog(context.database)?;
+            if let Some(table) = catalog.by_id(*id).filter(|table| table.has_rows())
+                && catalog.check(context.user, Access::Relation(table, any)).is_ok()
+            {
+                basalt_runtime::sometimes!("transaction: locks a table after many conflicts");
+                let mode = TableLockMode::ShareRowExclusive;
+                self.lock(context.values.backend_pid, table, mode, wait).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Does the work of [`Owners::lock`] on the replica sets of `placement`.

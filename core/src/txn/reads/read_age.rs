@@ -61,10 +61,25 @@ fn leader_position(replicas: &Replicas) -> Option<LeaderPosition> {
 impl State {
     /// Begins a transaction that this instance coordinates.
     pub fn begin_transaction(&mut self) -> Rc<Transaction> {
+        self.begin_transaction_at(self.env.now.wall.since_2000())
+    }
+
+    /// Like [`State::begin_transaction`], with the start time `began` in microseconds since
+    /// 2000-01-01 UTC.
+    #[inline]
+    pub fn begin_transaction_at(&mut self, began: i64) -> Rc<Transaction> {
         let id = self.transactions.begin(self.env.instance_id());
-        let transaction = Rc::new(Transaction::begin(id, self.env.now.wall.since_2000()));
-        transaction.set_horizon(self.horizon());
+        let transaction = Rc::new(Transaction::begin(id, began));
+        self.prepare_transaction(&transaction);
         transaction
+    }
+
+    /// Tells a `transaction` that has no statements yet what it needs to know of the cluster.
+    #[inline]
+    pub fn prepare_transaction(&self, transaction: &Transaction) {
+        transaction.set_horizon(self.horizon());
+        let format = self.replicas.cluster_format();
+        transaction.may_reserve.set(format >= basalt_base::format::FormatVersion(5));
     }
 
     /// Returns the positions that the leaders are known to have reached by now.

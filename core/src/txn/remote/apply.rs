@@ -260,6 +260,18 @@ impl State {
         } else if !self.transactions.is_latest_attempt(progress) {
             return Err(transaction_lost());
         }
+        if self.transactions.has_reservations()
+            && let Some(shard) = &self.replicas.shard
+            && let Some(turn) = self.transactions.turn_to_write(
+                shard,
+                Some(Locker::for_statement(progress)),
+                writes,
+                std::time::Duration::MAX,
+                self.env.now.mono,
+            )
+        {
+            return Ok(Some(LockConflict::Reserved(turn)));
+        }
         if let Some(conflict) = self.find_conflict(progress, &tables, &rows)? {
             return Ok(Some(conflict));
         }
@@ -283,6 +295,7 @@ impl State {
         self.env.charge_rows(WRITE_COST_ROWS * writes.len());
         tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
         let (transactions, shard) = self.transactions_and_shard()?;
+        shard.recent_writers.record(None, writes, shard.clock.last());
         transactions.record_orders(&progress, writes, orders);
         transactions.record_batch(shard, &progress, batch_number, writes)?;
         if is_last {

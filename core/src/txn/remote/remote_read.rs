@@ -1,5 +1,6 @@
 //! Row lookups and range scans that a replica serves for a distributed statement's coordinator.
 
+use crate::txn::locks::lock_wait::wait_for_turn;
 use crate::txn::locks::table_admission::wait_for_tables;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
@@ -15,6 +16,8 @@ use basalt_session::horizon::ReadReport;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
+use basalt_shard::row_locks::Locker;
+use basalt_shard::transactions::Turn;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::cold::ColdWait;
@@ -114,6 +117,12 @@ pub async fn read(
                 let response = ResponseKind::LookupResults(found, report.filter(|_| pages == 0));
                 return respond_when_committed(instance, index, response).await;
             }
+            Ok(LookupOutcome::Reserved(turn)) => {
+                let locker = Locker::for_statement(progress);
+                if let Err(error) = wait_for_turn(instance, turn, locker, waiter, interrupt).await {
+                    return ResponseKind::Failed(error);
+                }
+            }
             Ok(LookupOutcome::InDoubt(id)) => {
                 let waited = crate::wait::within(instance, &mut allowance, |deadline| {
                     wait_for_writer(instance, progress.id, id, deadline, interrupt)
@@ -147,7 +156,9 @@ pub fn read_at_once(
         Ok(LookupOutcome::Found { found, report, index }) => {
             Some(hold(state, index, ResponseKind::LookupResults(found, report)))
         }
-        Ok(LookupOutcome::OnDisk(_) | LookupOutcome::InDoubt(_)) => None,
+        Ok(LookupOutcome::OnDisk(_) | LookupOutcome::InDoubt(_) | LookupOutcome::Reserved(_)) => {
+            None
+        }
         Err(error) => Some(ResponseKind::Failed(error).into()),
     }
 }
@@ -162,6 +173,8 @@ enum LookupOutcome {
     Found { found: Vec<LookupResult>, report: Option<ReadReport>, index: Option<LogIndex> },
     /// The lookups read rows that this prepared transaction may change.
     InDoubt(TransactionId),
+    /// The lookups must be repeated when their turn has come.
+    Reserved(Turn),
     /// The lookups must be repeated after these disk reads.
     OnDisk(ColdWait),
 }
@@ -239,11 +252,14 @@ impl State {
                 return Ok(LookupOutcome::InDoubt(id));
             }
         }
+        if let Some(turn) = self.reserve(&progress, &reads, true) {
+            return Ok(LookupOutcome::Reserved(turn));
+        }
         let report = match mode {
-            ReadMode::Checked(_) => {
+            ReadMode::Checked(_) if !self.has_queued(progress) => {
                 read_report(&self.replicas, progress, &reads, at, Revealed::Values)
             }
-            ReadMode::Unchecked(_) => None,
+            _ => None,
         };
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_reads(shard, progress, reads)?;

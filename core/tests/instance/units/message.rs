@@ -63,6 +63,7 @@ fn progress() -> TransactionProgress {
         has_global_snapshot: false,
         snapshot_holder: Some(TransactionId { instance: InstanceId(2), number: 9 }),
         keeps_snapshot: false,
+        reservation: None,
     }
 }
 

@@ -1,0 +1,98 @@
+//! The request of a statement to reserve what it reads.
+
+use std::num::NonZeroU16;
+use std::ops::{BitAnd, BitOr};
+
+use crate::codec::{CodecResult, Reader, Writer};
+use crate::encode::{Wire, wire_struct};
+use crate::ids::TableId;
+
+/// A small superset of a set of tables. Each bit stands for all tables with the same remainder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableFilter {
+    bits: u32,
+}
+
+/// The number of bits in use. It is prime, because IDs are often allocated at even distances.
+const FILTER_BITS: u32 = 31;
+
+impl TableFilter {
+    pub const ALL: TableFilter = TableFilter { bits: u32::MAX };
+
+    #[inline]
+    pub fn of(tables: &[TableId]) -> TableFilter {
+        TableFilter { bits: tables.iter().fold(0, |bits, id| bits | 1 << (id.0 % FILTER_BITS)) }
+    }
+
+    #[inline]
+    pub fn contains(self, table: TableId) -> bool {
+        !(self & TableFilter::of(&[table])).is_empty()
+    }
+
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.bits == 0
+    }
+}
+
+impl BitOr for TableFilter {
+    type Output = TableFilter;
+
+    #[inline]
+    fn bitor(self, other: TableFilter) -> TableFilter {
+        TableFilter { bits: self.bits | other.bits }
+    }
+}
+
+impl BitAnd for TableFilter {
+    type Output = TableFilter;
+
+    #[inline]
+    fn bitand(self, other: TableFilter) -> TableFilter {
+        TableFilter { bits: self.bits & other.bits }
+    }
+}
+
+/// The terms on which a statement reserves the keys and ranges that it reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reservation {
+    /// The tables whose reads are reserved.
+    pub tables: TableFilter,
+    /// The time after which the reservation lapses.
+    pub hold_ms: NonZeroU16,
+    /// The time for which the statement may queue after other reservations.
+    pub wait_ms: u16,
+}
+
+impl Reservation {
+    /// The longest time for which reservations delay a writer.
+    pub const HOLD_MS_MAX: u16 = 1_000;
+    /// The longest time for which a reader queues.
+    pub const WAIT_MS_MAX: u16 = 10_000;
+
+    /// Returns a reservation of `tables` for `hold_ms`, or for the maximum if that is less.
+    pub fn new(tables: TableFilter, hold_ms: u64) -> Reservation {
+        let hold_ms = hold_ms.min(Reservation::HOLD_MS_MAX.into()) as u16;
+        let hold_ms = NonZeroU16::new(hold_ms).unwrap_or(NonZeroU16::MIN);
+        Reservation { tables, hold_ms, wait_ms: Reservation::WAIT_MS_MAX }
+    }
+
+    /// Returns a reservation that covers both this one and `other`.
+    #[must_use]
+    pub fn union(self, other: Reservation) -> Reservation {
+        Reservation::new(self.tables | other.tables, self.hold_ms.max(other.hold_ms).get().into())
+    }
+}
+
+wire_struct!(TableFilter { bits });
+
+impl Wire for Reservation {
+    fn write(&self, w: &mut Writer) {
+        (self.tables, (self.hold_ms.get(), self.wait_ms)).write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<Reservation> {
+        let (tables, (hold_ms, wait_ms)): (_, (u16, _)) = Wire::read(r)?;
+        Ok(Reservation { wait_ms, ..Reservation::new(tables, hold_ms.into()) })
+    }
+}

@@ -1,0 +1,258 @@
+//! Reservations, which let the transactions that read a row and then write it take turns.
+//!
+//! Without them, all but one of these transactions fail validation, and a replay cannot help,
+//! because its client has seen the old value:
+//!
+//! ```text
+//!   A: SELECT v … id = 1   reserves key 1      UPDATE … id = 1   COMMIT
+//!   B:                     SELECT v … id = 1   waits for A ───────────► runs again, reserves key 1
+//! ```
+//!
+//! A statement reserves its reads if its session [expects](basalt_base::Reservation) a conflict.
+//! It has run by then, so its keys and ranges are known. If it has to wait, it runs again afterward.
+//!
+//! | statement | waits for |
+//! |---|---|
+//! | a read that reserves | overlapping reservations, and uncommitted writes to what it has read |
+//! | a write | the reservations that it would invalidate, unless it has one on the same rows |
+//! | any other read | nothing |
+//!
+//! **A reservation is only a hint: validation decides what commits.** Every wait therefore ends
+//! without an error, after its time limit or as soon as it is part of a cycle on this leader. Only
+//! the time limit breaks a cycle across leaders. A scan visits all leaders at once and would form one
+//! regularly, so it queues only at the owner of its first bucket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{Reservation, Timestamp, TransactionId, TransactionProgress};
+use basalt_runtime::Mono;
+use basalt_storage::inline_key::Key;
+use basalt_types::RowWrite;
+use bytes::Bytes;
+
+use super::Transactions;
+use crate::replica::ShardReplica;
+use crate::row_locks::Locker;
+use crate::txn::ReadSet;
+
+/// The number of a statement's writes, or of the locks of others, that are compared with reserved
+/// reads.
+const COMPARED_MAX: usize = 1_000;
+/// The size in bytes above which a transaction's reservation takes no further reads.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
+
+/// The reservations on one leader, and the statements that queue for them.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    held: BTreeMap<TransactionId, Held>,
+    /// The latest statement of each transaction that has queued.
+    queued: BTreeMap<TransactionId, Queued>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    reads: ReadSet,
+    lapses_at: Mono,
+}
+
+#[derive(Debug)]
+struct Queued {
+    statement: u64,
+    /// The start of the statement's first wait.
+    since: Mono,
+    /// The transaction for which it is waiting now, if any.
+    holder: Option<TransactionId>,
+}
+
+/// A statement's wait for another transaction, after which it must run again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    holder: TransactionId,
+    /// Whether the wait is for the holder's reservation, and not for its writes.
+    is_reserved: bool,
+    /// The time at which the statement stops waiting.
+    pub until: Mono,
+}
+
+fn millis(ms: u16) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+impl Transactions {
+    /// Returns whether any transaction has a reservation.
+    #[inline]
+    pub fn has_reservations(&self) -> bool {
+        !self.reservations.held.is_empty()
+    }
+
+    /// Reserves the `reads` that the statement of `progress` has made, if it asks for that. If it
+    /// `may_wait` and is not next, returns its wait instead.
+    pub fn reserve(
+        &mut self,
+        shard: &ShardReplica,
+        progress: &TransactionProgress,
+        reads: &ReadSet,
+        may_wait: bool,
+        now: Mono,
+    ) -> Option<Turn> {
+        let (terms, id) = (progress.reservation?, progress.id);
+        // A wait could not give a newer snapshot to a transaction that is bound to its own.
+        self.open.get(&id).filter(|open| {
+            open.term.is_some()
+                && !(open.is_pinned || open.is_invalidated || progress.keeps_snapshot)
+        })?;
+        let wanted = reads.reservable(terms.tables);
+        if wanted.is_empty() {
+            return None;
+        }
+        let own = self.reservations.held.get(&id);
+        if may_wait && !own.is_some_and(|own| now < own.lapses_at && own.reads.overlaps(&wanted)) {
+            let since = self.queued_since(Locker::for_statement(*progress)).unwrap_or(now);
+            let queues_here = reads.scan_starts().all(|bucket| shard.ledger.owns(bucket));
+            let deadline = if queues_here { since + millis(terms.wait_ms) } else { now };
+            let turn = self.first_reservation(Some(id), now, deadline, |of| of.overlaps(&wanted));
+            let until = since + millis(terms.hold_ms.get().min(terms.wait_ms));
+            let turn = turn.or_else(|| {
+                let holder = (now < until).then(|| self.first_writer(shard, id, &wanted))??;
+                Some(Turn { holder, is_reserved: false, until })
+            });
+            if turn.is_some() {
+                basalt_runtime::sometimes!("reservation: a read waits for its turn");
+                return turn;
+            }
+        }
+        let own = self.reservations.held.entry(id).or_default();
+        if own.lapses_at <= now {
+            own.reads = wanted;
+        } else if own.reads.bytes() <= RESERVED_BYTES_MAX {
+            own.reads.absorb(wanted);
+        }
+        own.lapses_at = own.lapses_at.max(now + millis(terms.hold_ms.get()));
+        None
+    }
+
+    /// Returns the wait that must precede `writes`, if any. `writer` is `None` for an autocommit
+    /// statement that has not waited before. All its waits together take at most `patience`.
+    pub fn turn_to_write(
+        &self,
+        shard: &ShardReplica,
+        writer: Option<Locker>,
+        writes: &[RowWrite],
+        patience: Duration,
+        now: Mono,
+    ) -> Option<Turn> {
+        let id = writer.map(|writer| writer.id);
+        let own = id.and_then(|id| self.reservations.held.get(&id));
+        let is_in =
+            |reads: &ReadSet, write| reads.conflicts_with(&shard.store, write, Timestamp::MAX);
+        let since = writer.and_then(|writer| self.queued_since(writer)).unwrap_or(now);
+        let deadline = since + patience.min(millis(Reservation::HOLD_MS_MAX));
+        self.first_reservation(id, now, deadline, |reads| {
+            let mut writes = writes.iter().take(COMPARED_MAX);
+            writes.any(|write| {
+                is_in(reads, write) && !own.is_some_and(|own| is_in(&own.reads, write))
+            })
+        })
+    }
+
+    /// Returns the wait of the transaction `id`, until `deadline` at most, for the first reservation
+    /// whose reads `conflict`.
+    fn first_reservation(
+        &self,
+        id: Option<TransactionId>,
+        now: Mono,
+        deadline: Mono,
+        conflict: impl Fn(&ReadSet) -> bool,
+    ) -> Option<Turn> {
+        self.reservations.held.iter().find_map(|(holder, held)| {
+            let until = held.lapses_at.min(deadline);
+            let must_wait = now < until
+                && conflict(&held.reads)
+                && id.is_none_or(|id| !self.waits_for(*holder, id));
+            must_wait.then_some(Turn { holder: *holder, is_reserved: true, until })
+        })
+    }
+
+    /// Returns a transaction for which `id` can wait, and that is about to change one of `reads`.
+    fn first_writer(
+        &self,
+        shard: &ShardReplica,
+        id: TransactionId,
+        reads: &ReadSet,
+    ) -> Option<TransactionId> {
+        let can_wait_for = |holder: &TransactionId| !self.waits_for(*holder, id);
+        if let Some(mut rows) = reads.listed_rows() {
+            return rows.find_map(|(table, bucket, key)| {
+                self.locks.holders_of(&(table, bucket, Key::new(key))).find(can_wait_for)
+            });
+        }
+        self.locks.all_held().take(COMPARED_MAX).find_map(|(holder, (table, bucket, key))| {
+            let writes = self.writes_of(holder).filter(|_| reads.has_read(*table))?;
+            let row = writes.get(*table, *bucket, key.as_slice(), Timestamp::MAX)?.row;
+            let (key, row) =
+                (Bytes::copy_from_slice(key.as_slice()), row.map(Bytes::copy_from_slice));
+            let write = RowWrite { table: *table, bucket: *bucket, key, row };
+            let is_changed = reads.conflicts_with(&shard.store, &write, Timestamp::MAX);
+            Some(holder).filter(|holder| is_changed && can_wait_for(holder))
+        })
+    }
+
+    /// Returns whether `waiter` is `target`, or waits for it directly or indirectly on this leader.
+    fn waits_for(&self, waiter: TransactionId, target: TransactionId) -> bool {
+        let blockers = |id: TransactionId| {
+            let queued = self.reservations.queued.get(&id).and_then(|queued| queued.holder);
+            self.locks.blockers_of(id).chain(queued)
+        };
+        let (mut next, mut seen) = (Vec::from_iter(blockers(waiter)), BTreeSet::new());
+        while let Some(id) = next.pop() {
+            if id == target {
+                return true;
+            }
+            if seen.insert(id) {
+                next.extend(blockers(id));
+            }
+        }
+        waiter == target
+    }
+
+    /// Returns the start of the first wait of the statement of `waiter`, if it has waited.
+    pub fn queued_since(&self, waiter: Locker) -> Option<Mono> {
+        let queued = self.reservations.queued.get(&waiter.id)?;
+        (queued.statement == waiter.statement).then_some(queued.since)
+    }
+
+    /// Records that `waiter` begins to wait for `turn`.
+    pub fn join_queue(&mut self, waiter: Locker, turn: Turn, now: Mono) {
+        let since = self.queued_since(waiter).unwrap_or(now);
+        let queued = Queued { statement: waiter.statement, since, holder: Some(turn.holder) };
+        self.reservations.queued.insert(waiter.id, queued);
+    }
+
+    /// Returns whether the transaction `id`, which has joined the queue, still has a reason to wait
+    /// for `turn`.
+    pub fn is_queued(&self, id: TransactionId, turn: Turn) -> bool {
+        let is_held = match turn.is_reserved {
+            true => self.reservations.held.contains_key(&turn.holder),
+            false => self.locks.held_by(turn.holder) > 0,
+        };
+        is_held && self.reservations.queued.contains_key(&id) && !self.waits_for(turn.holder, id)
+    }
+
+    /// Records that the transaction `id` has stopped waiting.
+    pub fn leave_queue(&mut self, id: TransactionId) {
+        if let Some(queued) = self.reservations.queued.get_mut(&id) {
+            queued.holder = None;
+        }
+    }
+
+    /// Releases the reservation of the transaction `id`, and ends its wait.
+    #[inline]
+    pub fn release_reservation(&mut self, id: TransactionId) {
+        let Reservations { held, queued } = &mut self.reservations;
+        if !(held.is_empty() && queued.is_empty()) {
+            held.remove(&id);
+            queued.remove(&id);
+        }
+    }
+}
