@@ -214,6 +214,7 @@ pub enum BackupCommand {
 
 /// The arguments of `basalt restore`.
 #[derive(Args, Debug)]
+#[command(group(clap::ArgGroup::new("selection").multiple(true)))]
 pub struct RestoreArguments {
     #[command(flatten)]
     pub from: LocationArguments,
@@ -231,12 +232,18 @@ pub struct RestoreArguments {
     /// Restore the transactions before this position, as returned by pg_current_wal_lsn()
     #[arg(long, alias = "stamp", value_name = "LSN", conflicts_with = "time")]
     pub lsn: Option<String>,
-    /// Restore only this database. The cluster can then have other databases and be in use
-    #[arg(long, value_name = "NAME")]
+    /// Restore only this database. The cluster can then have other databases and be in use. With
+    /// --table, the database of the tables, which defaults to basalt
+    #[arg(long, value_name = "NAME", group = "selection")]
     pub database: Option<String>,
-    /// Name for the restored database. Defaults to its name in the backup
-    #[arg(long = "as", value_name = "NAME", requires = "database")]
-    pub new_name: Option<String>,
+    /// Restore only this table, such as orders or shop.orders, as a new table of its database. May
+    /// be repeated
+    #[arg(long, value_name = "NAME", group = "selection")]
+    pub table: Vec<String>,
+    /// Name for the restored database, which defaults to its name in the backup. With --table, give
+    /// one name for each table. The default is the table's name followed by _restored
+    #[arg(long = "as", value_name = "NAME", requires = "selection")]
+    pub new_names: Vec<String>,
 }
 
 /// The arguments of `basalt advise`.

@@ -64,7 +64,7 @@ pub enum Request {
     Database(DatabaseRequest),
 }
 
-/// A step of the restore of one database, into a cluster that may be in use.
+/// A step of the restore of one database or of some tables, into a cluster that may be in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseRequest {
     /// Returns the [`RestoredDatabase`] called `name`, or `None` if there is no such database.
@@ -73,14 +73,30 @@ pub enum DatabaseRequest {
     /// Returns the tables that a batch truncates or rewrites up to `until`, or `None` if it does
     /// not change the catalog.
     Survey { changes: Bytes, until: Timestamp },
-    /// Creates the database with empty tables, closed to clients. Fails with `40001` if it exists.
+    /// Creates the database or the tables, empty and closed to clients. Fails with `40001` if they
+    /// exist.
     Create(Box<NewDatabase>),
-    /// Like [`Request::Load`], for the rows that belong to `database`. Returns no address.
-    Load { database: DatabaseId, load: Load },
-    /// Like [`Request::Apply`], for the rows that belong to `database`.
-    Apply { database: DatabaseId, apply: Apply },
+    /// Like [`Request::Load`], for the rows of the restore with this [ID](RestoredDatabase::id).
+    /// Returns no address.
+    Load { id: u32, load: Load },
+    /// Like [`Request::Apply`], for the rows of the restore with this ID.
+    Apply { id: u32, apply: Apply },
     /// Opens `database` to clients.
     Finish { database: DatabaseId },
+    /// Like `Find`, for the restore of `tables` into `database`. Fails with `42P07` if it has not
+    /// begun and a new name is taken.
+    FindTables { database: String, tables: Vec<TableNames> },
+    /// Gives the restored `tables` their names in `database`.
+    FinishTables { database: String, tables: Vec<TableNames> },
+}
+
+/// The names of a table in a backup and of its copy, in the syntax of SQL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableNames {
+    /// The schema defaults to `public`.
+    pub source: String,
+    /// The schema defaults to that of `source`. `None` appends `_restored` to its name.
+    pub name: Option<String>,
 }
 
 /// The arguments of [`DatabaseRequest::Create`].
@@ -97,12 +113,15 @@ pub struct NewDatabase {
     pub emptied: BTreeMap<TableId, (u64, u32)>,
     /// Whether to check only that the database can be created.
     pub is_trial: bool,
+    /// The only tables to create, in the existing database `name`, or none for a new database.
+    pub tables: Vec<TableNames>,
 }
 
-/// A database that is being restored.
+/// A database that is being restored, or into which tables are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredDatabase {
-    pub id: DatabaseId,
+    /// The ID of the restore: the OID of the database, or of the tables' progress table.
+    pub id: u32,
     pub point: RestorePoint,
     /// The name of the database in the backup.
     pub source: String,
@@ -380,11 +399,25 @@ wire_enum!(DatabaseRequest {
     0 = Find { name },
     1 = Survey { changes, until },
     2 = Create(new),
-    3 = Load { database, load },
-    4 = Apply { database, apply },
+    3 = Load { id, load },
+    4 = Apply { id, apply },
     5 = Finish { database },
+    #[since(5)]
+    6 = FindTables { database, tables },
+    #[since(5)]
+    7 = FinishTables { database, tables },
 });
-wire_struct!(NewDatabase { point, source, name, changes, emptied, is_trial });
+wire_struct!(NewDatabase {
+    point,
+    source,
+    name,
+    changes,
+    emptied,
+    is_trial,
+    #[since(5)]
+    tables
+});
+wire_struct!(TableNames { source, name });
 wire_struct!(RestoredDatabase { id, point, source, position });
 wire_struct!(Delegation { place, order });
 wire_enum!(Place {

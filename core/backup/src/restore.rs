@@ -1,4 +1,5 @@
-//! The job that loads a backup into an empty cluster, or one of its databases into any cluster.
+//! The job that loads a backup into an empty cluster, or one of its databases or some tables into
+//! any cluster.
 //!
 //! The cluster records the number of each batch in the transaction that applies it, so an
 //! interrupted restore continues with the next one. A round of copied rows is recorded once all its
@@ -6,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::feed_position::Position;
 use basalt_types::lsn;
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use bytes::Bytes;
 use crate::archive::{self, Backup, BatchNumber, OBJECTS_PER_STEP, RestorePlan, format_stamp};
 use crate::environment::{Failures, ObjectStore, Progress, Session, call};
 use crate::protocol::{
-    self, DatabaseRequest, Description, NewDatabase, Place, Request, RestorePoint, RestoredDatabase,
+    self, DatabaseRequest, Description, NewDatabase, Place, Request, RestorePoint,
+    RestoredDatabase, TableNames,
 };
 use crate::tasks::{Destination, Outcome, Survey, Task, Work, Workers};
 
@@ -36,8 +38,22 @@ pub struct Options {
 pub struct Selection {
     /// Its name in the backup, at the restored time.
     pub source: String,
-    /// Its name in the cluster, which must not have such a database yet.
+    /// Its name in the cluster, which must not have such a database yet, unless there are `tables`.
     pub name: String,
+    /// The only tables to copy into the existing database, or none to restore all of it.
+    pub tables: Vec<TableNames>,
+}
+
+impl Selection {
+    /// Returns a description, such as `database "shop"` or `tables a, b`.
+    pub fn describe(&self) -> String {
+        let names = Vec::from_iter(self.tables.iter().map(|table| table.source.as_str()));
+        match names[..] {
+            [] => format!("database \"{}\"", self.name),
+            [only] => format!("table {only}"),
+            _ => format!("tables {}", names.join(", ")),
+        }
+    }
 }
 
 /// Restores a backup, or resumes doing so, and returns the point that the cluster has reached.
@@ -58,8 +74,11 @@ pub async fn restore<O: ObjectStore>(
             Err(error) => failures.wait(session, error).await?,
         }
     };
-    let finish = match destination.database {
-        Some(database) => Request::Database(DatabaseRequest::Finish { database }),
+    let finish = match options.database.clone().zip(destination.database) {
+        Some((Selection { name: database, tables, .. }, _)) if !tables.is_empty() => {
+            Request::Database(DatabaseRequest::FinishTables { database, tables })
+        }
+        Some((_, id)) => Request::Database(DatabaseRequest::Finish { database: DatabaseId(id) }),
         None => Request::FinishRestore,
     };
     let (addresses, loaded) = (Vec::new(), BTreeSet::new());
@@ -83,12 +102,17 @@ fn refused(message: String) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
-/// Returns the restore into the database that `selection` names, or `None` if that does not exist.
+/// Returns the restore of `selection`, or `None` if it has not begun.
 async fn find_database(
     session: &mut impl Session,
     selection: &Selection,
 ) -> SqlResult<Option<RestoredDatabase>> {
-    call(session, &Request::Database(DatabaseRequest::Find { name: selection.name.clone() })).await
+    let Selection { name, tables, .. } = selection.clone();
+    let request = match tables.is_empty() {
+        true => DatabaseRequest::Find { name },
+        false => DatabaseRequest::FindTables { database: name, tables },
+    };
+    call(session, &Request::Database(request)).await
 }
 
 /// Returns the interrupted restore that `options` resume, or `None` if they begin a new one.
@@ -104,6 +128,12 @@ async fn find_resumed(
         let Some(found) = find_database(session, selection).await? else { return Ok(None) };
         if found.source != selection.source || !is_wanted(&found.point) {
             let (name, backup) = (&selection.name, &found.point.backup);
+            if !selection.tables.is_empty() {
+                let message = format!("an unfinished restore from {backup} has the same tables");
+                return Err(refused(message).with_hint(
+                    "Resume that with the same options, or drop its schema basalt_restore_….",
+                ));
+            }
             return Err(refused(format!("database \"{name}\" is being restored from {backup}"))
                 .with_hint("Resume that with the same options, or drop the database."));
         }
@@ -119,7 +149,7 @@ async fn find_resumed(
         None if description.is_empty => Ok(None),
         None => Err(refused("the cluster is not empty".to_owned())
             .with_detail("It has tables, roles or other objects that a new cluster lacks.")
-            .with_hint("Restore into a new cluster, or select one database with --database.")),
+            .with_hint("Restore into a new cluster, or select data with --database or --table.")),
     }
 }
 
@@ -158,6 +188,7 @@ async fn prepare<O: ObjectStore>(
             changes: Bytes::new(),
             emptied: BTreeMap::new(),
             is_trial: true,
+            tables: selection.tables.clone(),
         };
         let (new, batch) = survey(session, store, failures, &backup, &plan, new).await?;
         // A wrong name or a missing role should not be found only after all rows have been read.
@@ -176,7 +207,7 @@ async fn prepare<O: ObjectStore>(
 }
 
 fn dropped(selection: &Selection) -> SqlError {
-    refused(format!("database \"{}\" was dropped or renamed during its restore", selection.name))
+    refused(format!("{} was dropped or renamed during its restore", selection.describe()))
 }
 
 /// Finds the changes of the catalog among the batches of `plan`, and returns `new` with the tables

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_base::{DatabaseId, SqlResult, TableId, Timestamp, Wire, wire_enum, wire_struct};
+use basalt_base::{SqlResult, TableId, Timestamp, Wire, wire_enum, wire_struct};
 use bytes::Bytes;
 
 use crate::archive::{self, BatchNumber, Outline, Segment};
@@ -94,8 +94,8 @@ pub(crate) struct StoredChanges {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub point: RestorePoint,
-    /// The database that is being restored, or `None` for the whole cluster.
-    pub database: Option<DatabaseId>,
+    /// The ID of the restore of a database or of tables, or `None` for the whole cluster.
+    pub database: Option<u32>,
     /// The position that the cluster has recorded.
     pub expected: Option<Bytes>,
 }
@@ -309,7 +309,7 @@ impl Destination {
             (self.point.clone(), self.expected.clone(), encode(&number));
         let apply = Apply { point, expected, position: position.clone(), changes };
         let request = match self.database {
-            Some(database) => Request::Database(DatabaseRequest::Apply { database, apply }),
+            Some(id) => Request::Database(DatabaseRequest::Apply { id, apply }),
             None => Request::Apply(apply),
         };
         call::<bool>(session, &request).await?;
@@ -326,10 +326,10 @@ impl Destination {
     ) -> SqlResult<String> {
         let expected = self.expected.clone().unwrap_or_default();
         let load = Load { point: self.point.clone(), expected, rows };
-        let Some(database) = self.database else {
+        let Some(id) = self.database else {
             return decode(session.execute_at(address, Request::Load(load).encode()).await?);
         };
-        let request = Request::Database(DatabaseRequest::Load { database, load });
+        let request = Request::Database(DatabaseRequest::Load { id, load });
         call::<bool>(session, &request).await.map(|_| String::new())
     }
 }

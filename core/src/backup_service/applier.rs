@@ -6,7 +6,8 @@
 //! even if two appliers run or the outcome of a commit is unknown.
 
 use basalt_base::codec::{FormatVersion, Reader};
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_base::{BucketId, DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::diverged;
 use basalt_exec::{RowOrder, key_encoding};
 use basalt_plan::{TableAccess, layout_of};
@@ -78,6 +79,13 @@ impl<'a> Applier<'a> {
         let state = self.instance.borrow();
         let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
         Ok(ring.catalog.portable()?.fingerprint())
+    }
+
+    /// Returns the catalog of `database` as the transaction sees it.
+    pub(super) fn catalog(&self, database: DatabaseId) -> SqlResult<Catalog> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
+        Ok(ring.catalog.in_database(database))
     }
 
     /// Returns the table `id` as the transaction sees it.

@@ -10,6 +10,8 @@
 //! A stored row stays valid under every later definition of its table, until the table is truncated
 //! or rewritten. The survey finds the last batch that does so, and all earlier rows are skipped.
 //!
+//! Single [tables](super::tables) get their rows in the same way.
+//!
 //! Copied rows are written in transactions too. The [loader](super::loader) would never find the
 //! pause between other log entries that it needs.
 
@@ -24,21 +26,22 @@ use basalt_catalog::databases::DatabaseRestore;
 use basalt_catalog::ddl::restore::{NewRestore, RestoreRequest};
 use basalt_exec::key_encoding;
 use basalt_plan::layout_of;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 use bytes::Bytes;
 
 use super::applier::Applier;
 use super::importer::read_message;
 use super::stream::{Message, Row, Rows, Shape};
+use super::tables;
 use crate::ddl::databases::{has_oids, with_oids};
 use crate::ddl::statement::restore_database;
 use crate::feed::slots::{SlotClient, sync_with_ring, with_ring};
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// The owner of the progress row. Each database has a table of its own for that.
-const OWNER: &str = "restore";
+/// The owner of the progress row. Each restore has a table of its own for that.
+pub(super) const OWNER: &str = "restore";
 
 /// Executes `request`, and returns the encoded response.
 pub async fn handle(client: SlotClient<'_>, request: DatabaseRequest) -> SqlResult<Bytes> {
@@ -48,6 +51,14 @@ pub async fn handle(client: SlotClient<'_>, request: DatabaseRequest) -> SqlResu
     match request {
         DatabaseRequest::Find { name } => {
             return find(client, &name).await.map(|found| protocol::encode(&found));
+        }
+        DatabaseRequest::FindTables { database, tables } => {
+            let copies = tables::resolve(client, &database, &tables)?;
+            return tables::find(client, &copies).await.map(|found| protocol::encode(&found));
+        }
+        DatabaseRequest::FinishTables { database, tables } => {
+            let copies = tables::resolve(client, &database, &tables)?;
+            change_catalog(client, RestoreRequest::FinishTables(copies)).await?;
         }
         DatabaseRequest::Survey { changes, until } => {
             let mut emptied: Option<BTreeSet<TableId>> = None;
@@ -59,14 +70,14 @@ pub async fn handle(client: SlotClient<'_>, request: DatabaseRequest) -> SqlResu
             return Ok(protocol::encode(&emptied));
         }
         DatabaseRequest::Create(new) => create(client, *new).await?,
-        DatabaseRequest::Load { database, load } => {
+        DatabaseRequest::Load { id, load } => {
             let (expected, changes) = (Some(load.expected), load.rows);
-            write(client, database, Batch { expected, position: None, changes }).await?;
+            write(client, id, Batch { expected, position: None, changes }).await?;
         }
-        DatabaseRequest::Apply { database, apply } => {
+        DatabaseRequest::Apply { id, apply } => {
             let (expected, position, changes) =
                 (apply.expected, Some(apply.position), apply.changes);
-            write(client, database, Batch { expected, position, changes }).await?;
+            write(client, id, Batch { expected, position, changes }).await?;
         }
         DatabaseRequest::Finish { database } => {
             with_ring(instance, |ring| ring.catalog.databases.require_id(database).map(drop))??;
@@ -93,7 +104,7 @@ async fn find(client: SlotClient<'_>, name: &str) -> SqlResult<Option<RestoredDa
     applier.roll_back();
     let point = RestorePoint { backup: restore.backup.clone(), until: restore.until };
     Ok(Some(RestoredDatabase {
-        id: def.id,
+        id: def.id.0,
         point,
         source: restore.database.clone(),
         position: position?,
@@ -113,9 +124,9 @@ fn begin<'a>(client: SlotClient<'a>, restore: &DatabaseRestore) -> SqlResult<App
         .with_progress_table(restore.progress))
 }
 
-/// Creates the database `new`. Fails with `40001` if an earlier attempt has done so.
+/// Creates the database or the tables `new`. Fails with `40001` if an earlier attempt has done so.
 async fn create(client: SlotClient<'_>, new: NewDatabase) -> SqlResult<()> {
-    let NewDatabase { point, source, name, changes, emptied, is_trial } = new;
+    let NewDatabase { point, source, name, changes, emptied, is_trial, tables } = new;
     let mut catalog = None;
     for (message, _) in read_messages(client.instance, changes, point.until).await? {
         if let Message::Catalog(request) = message {
@@ -126,14 +137,21 @@ async fn create(client: SlotClient<'_>, new: NewDatabase) -> SqlResult<()> {
     let (backup, until) = (point.backup, point.until);
     let restore =
         DatabaseRestore { backup, until, database: source, emptied, ..Default::default() };
-    let new = NewRestore { catalog: catalog.ok_or_else(invalid)?, name, restore };
-    let request = RestoreRequest::Begin(Box::new(new));
-    let created = match is_trial {
-        true => try_catalog_change(client, request).await.map(|applier| applier.roll_back()),
-        false => change_catalog(client, request).await,
+    let catalog = catalog.ok_or_else(invalid)?;
+    let applier = if tables.is_empty() {
+        let new = Box::new(NewRestore { catalog, name, restore });
+        try_catalog_change(client, RestoreRequest::Begin(new)).await
+    } else {
+        tables::create(client, catalog, tables::resolve(client, &name, &tables)?, restore).await
+    };
+    let created = match applier {
+        Ok(applier) if !is_trial => applier.commit_in_place().await,
+        tried => tried.map(Applier::roll_back),
     };
     match created {
-        Err(error) if error.state == SqlState::DuplicateDatabase => {
+        Err(error)
+            if matches!(error.state, SqlState::DuplicateDatabase | SqlState::DuplicateSchema) =>
+        {
             Err(SqlError::new(SqlState::SerializationFailure, error.message))
         }
         created => created,
@@ -145,7 +163,7 @@ async fn change_catalog(client: SlotClient<'_>, request: RestoreRequest) -> SqlR
 }
 
 /// Returns an open transaction that has made the change `request`.
-async fn try_catalog_change(
+pub(super) async fn try_catalog_change(
     client: SlotClient<'_>,
     request: RestoreRequest,
 ) -> SqlResult<Applier<'_>> {
@@ -196,13 +214,19 @@ struct Batch {
     changes: Bytes,
 }
 
-/// Writes the rows of `batch` that belong to `database`, in one transaction.
-async fn write(client: SlotClient<'_>, database: DatabaseId, batch: Batch) -> SqlResult<()> {
+pub(super) fn finished_elsewhere() -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, "another session has finished the restore")
+}
+
+/// Writes the rows of `batch` that belong to the restore `id`, in one transaction.
+async fn write(client: SlotClient<'_>, id: u32, batch: Batch) -> SqlResult<()> {
     let instance = client.instance;
-    let def = with_ring(instance, |ring| ring.catalog.databases.require_id(database).cloned())??;
-    let restore: Arc<DatabaseRestore> = def.restore.ok_or_else(|| {
-        SqlError::new(SqlState::SerializationFailure, "another session has finished the restore")
-    })?;
+    let database = with_ring(instance, |ring| ring.catalog.databases.get(DatabaseId(id)).cloned())?;
+    let is_database = database.is_some();
+    let restore = match database {
+        Some(def) => def.restore.ok_or_else(finished_elsewhere)?,
+        None => Arc::new(tables::read_state(client, TableId(id)).await?),
+    };
     let Batch { expected, position, changes } = batch;
     // Copied rows follow the batch whose position they expect.
     let number = position.as_ref().or(expected.as_ref()).cloned().unwrap_or_default();
@@ -226,7 +250,12 @@ async fn write(client: SlotClient<'_>, database: DatabaseId, batch: Batch) -> Sq
     let added = async {
         applier.expect(expected.as_ref()).await?;
         for (rows, format) in needed {
-            applier.add_rows(relocate(instance, &restore, rows).await?, format).await?;
+            let (mut rows, table) = relocate(instance, &restore, rows)?;
+            // The rows of single tables name the objects of the database that they return to.
+            if is_database {
+                change_all_oids(instance, &restore, &table, &mut rows).await?;
+            }
+            applier.add_rows(rows, format).await?;
         }
         SqlResult::Ok(())
     };
@@ -240,28 +269,38 @@ async fn write(client: SlotClient<'_>, database: DatabaseId, batch: Batch) -> Sq
     }
 }
 
-/// Returns the backup's `rows` as rows of their table in the restored database.
-async fn relocate(
+/// Returns the backup's `rows` as rows of the restored table, and that table.
+fn relocate(
     instance: &InstanceHandle,
     restore: &DatabaseRestore,
     mut rows: Rows,
-) -> SqlResult<Rows> {
+) -> SqlResult<(Rows, TableRef)> {
     let id = TableId(restore.relations[&rows.table.0]);
     let table = with_ring(instance, |ring| ring.catalog.databases.table(id).cloned())?;
     let table = table.ok_or_else(SqlError::table_changed)?;
     (rows.table, rows.shape, rows.is_fill) = (id, Shape::of(&table), false);
+    Ok((rows, table))
+}
+
+/// Applies [`change_oids`] to the `rows` of `table`, if they can name any object.
+async fn change_all_oids(
+    instance: &InstanceHandle,
+    restore: &DatabaseRestore,
+    table: &TableDef,
+    rows: &mut Rows,
+) -> SqlResult<()> {
     if table.sequence().is_none() && !table.columns.iter().any(|column| has_oids(column.ty)) {
-        return Ok(rows);
+        return Ok(());
     }
     // The buckets depend on the values, so they are computed again, as for another topology.
     rows.buckets = Default::default();
-    let layout = layout_of(&table);
+    let layout = layout_of(table);
     for row in &mut rows.rows {
         instance.borrow().env.charge_rows(1);
         wait::yield_if_slice_spent(instance).await;
-        change_oids(restore, &table, &layout, row)?;
+        change_oids(restore, table, &layout, row)?;
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Replaces the relations and roles that `row` names with those of this cluster. As in a dump, a

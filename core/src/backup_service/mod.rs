@@ -25,6 +25,7 @@ pub mod source_link;
 pub mod state;
 pub mod stored_batches;
 pub mod stream;
+mod tables;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

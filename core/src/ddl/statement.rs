@@ -308,11 +308,15 @@ pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()>
     apply_without_session(owners, lasting_database(owners)?, Change::Import(request)).await
 }
 
-/// Begins or finishes the restore of one database, in a transaction that has no draft yet.
+/// Begins or finishes the restore of one database or of some tables, in a transaction that has no
+/// draft yet.
 pub async fn restore_database(owners: Owners<'_>, request: RestoreRequest) -> SqlResult<()> {
     let database = match &request {
         RestoreRequest::Begin(_) => lasting_database(owners)?,
         RestoreRequest::Finish(database) => *database,
+        RestoreRequest::BeginTables { copies, .. } | RestoreRequest::FinishTables(copies) => {
+            copies.database
+        }
     };
     apply_without_session(owners, database, Change::RestoreDatabase(request)).await
 }

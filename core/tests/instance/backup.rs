@@ -3,6 +3,7 @@
 mod databases;
 mod delegation;
 mod histories;
+mod tables;
 
 use basalt_backup::archive::{self, Backup};
 use basalt_backup::backup::{Mode, Options, back_up};

@@ -18,9 +18,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use basalt_core::backup::archive::{self, Backup, format_stamp};
 use basalt_core::backup::backup::{Mode, Options, back_up};
 use basalt_core::backup::environment::{Session, run_blocking};
-use basalt_core::backup::protocol::{Description, Request, decode};
+use basalt_core::backup::protocol::{Description, Request, TableNames, decode};
 use basalt_core::backup::restore;
 use basalt_core::base::{SqlError, SqlResult, Timestamp};
+use basalt_core::catalog::databases::DEFAULT_NAME;
 use basalt_core::cluster::feed_position::Position;
 use basalt_core::types::lsn;
 use uuid::Uuid;
@@ -65,13 +66,13 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
         (_, Some(text)) => Some(Position(lsn::parse(text).map_err(with_hint)?).confirmed_stamp()),
         (None, None) => None,
     };
+    let database = selection(&arguments)?;
     let mut store = open(&arguments.from, &arguments.keys.identity)?;
     let mut session = ClusterSession::open(&arguments.cluster, "basalt restore")?;
-    let database = arguments.database.map(|source| {
-        let name = arguments.new_name.unwrap_or_else(|| source.clone());
-        restore::Selection { source, name }
+    let subject = database.as_ref().map(|selection| match selection.tables.is_empty() {
+        true => format!("database {} from ", selection.name),
+        false => format!("{} from ", selection.describe()),
     });
-    let subject = database.as_ref().map(|selection| format!("database {} from ", selection.name));
     let is_position = arguments.lsn.is_some();
     let options = restore::Options { backup: arguments.backup, until, is_position, database };
     let point = complete(restore::restore(&mut session, &mut store, &options))?;
@@ -83,6 +84,28 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
         format_stamp(point.until)
     ));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the database or the tables to restore, or `None` for the whole cluster.
+fn selection(arguments: &RestoreArguments) -> Result<Option<restore::Selection>> {
+    let RestoreArguments { database, table, new_names, .. } = arguments;
+    ensure!(
+        new_names.is_empty() || new_names.len() == table.len().max(1),
+        "--as must be given once for the database, or once for each --table"
+    );
+    if table.is_empty() {
+        return Ok(database.clone().map(|source| {
+            let name = new_names.first().unwrap_or(&source).clone();
+            restore::Selection { source, name, tables: Vec::new() }
+        }));
+    }
+    let source = database.as_deref().unwrap_or(DEFAULT_NAME).to_owned();
+    let names = |(at, source): (usize, &String)| TableNames {
+        source: source.clone(),
+        name: new_names.get(at).cloned(),
+    };
+    let tables = table.iter().enumerate().map(names).collect();
+    Ok(Some(restore::Selection { name: source.clone(), source, tables }))
 }
 
 /// Opens existing backups, which are decrypted with the keys in `identity_files`.

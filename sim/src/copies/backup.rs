@@ -243,7 +243,11 @@ fn check_one_database(
         target.require(&format!("drop role if exists {role}; create role {role}"))?;
     }
     let before = dump::of_database(&mut target)?;
-    let database = Some(restore::Selection { source: "basalt".into(), name: "restored".into() });
+    let database = Some(restore::Selection {
+        source: "basalt".into(),
+        name: "restored".into(),
+        tables: Vec::new(),
+    });
     let options =
         restore::Options { backup: Some(backup.to_owned()), database, ..Default::default() };
     run_blocking(restore::restore(&mut target, store, &options))

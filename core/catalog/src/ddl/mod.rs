@@ -48,6 +48,7 @@ pub mod replication_request;
 mod request;
 mod resolve;
 pub mod restore;
+pub mod restore_tables;
 pub mod sequences;
 mod subscriptions;
 mod table_builder;

@@ -14,6 +14,7 @@ use basalt_base::{
 use basalt_types::schema::Engine;
 
 use super::import::{progress_columns, redefined, tier_of};
+use super::restore_tables::TableCopies;
 use super::template::{Copier, drop_local_schemas};
 use super::{
     Comment, CreateTableRequest, DdlRequest, NewDatabase, PG_DATABASE, Resolver, SchemaOp,
@@ -27,12 +28,20 @@ use crate::roles::{ADMIN, DefaultScope};
 /// The number of OIDs that must be free above those of the backup, which suffices for any database.
 const FREE_OIDS_MIN: u32 = 1 << 24;
 
-/// A change of the catalog by the restore of one database.
+/// A change of the catalog by the restore of one database, or of some of its tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreRequest {
     Begin(Box<NewRestore>),
     /// Opens the database to clients, unless that has been done.
     Finish(DatabaseId),
+    /// Creates empty copies of tables that the database `source` has in the backup's `catalog`.
+    BeginTables {
+        catalog: Arc<Catalog>,
+        source: String,
+        copies: TableCopies,
+    },
+    /// Gives the copies their final names, unless that has been done.
+    FinishTables(TableCopies),
 }
 
 /// The database that a restore creates.
@@ -51,8 +60,8 @@ fn refused(message: String) -> SqlError {
 }
 
 impl Resolver<'_> {
-    /// Resolves `request`. For [`RestoreRequest::Finish`], the catalog must be that database's
-    /// view.
+    /// Resolves `request`. Except for [`RestoreRequest::Begin`], the catalog must be the view of
+    /// its database.
     ///
     /// # Errors
     /// `3D000` if the backup lacks the database, `42P04` if this cluster has it, `42704` if this
@@ -60,6 +69,11 @@ impl Resolver<'_> {
     pub fn restore_database(&mut self, request: &RestoreRequest) -> SqlResult<Option<SchemaOp>> {
         match request {
             RestoreRequest::Begin(new) => self.begin_restore(new),
+            RestoreRequest::BeginTables { catalog, source, copies } => {
+                let backup = catalog.in_database(self.find_original(catalog, source)?.id);
+                self.begin_table_restore(&backup, copies)
+            }
+            RestoreRequest::FinishTables(copies) => self.finish_table_restore(copies),
             RestoreRequest::Finish(id) => {
                 let def = self.catalog.databases.require_id(*id)?;
                 if def.restore.is_none() {
@@ -74,7 +88,7 @@ impl Resolver<'_> {
     }
 
     fn begin_restore(&mut self, new: &NewRestore) -> SqlResult<Option<SchemaOp>> {
-        let original = self.find_original(new)?;
+        let original = self.find_original(&new.catalog, &new.restore.database)?;
         // Types, functions and schemas keep their OIDs, so later objects must get higher ones.
         self.next_oid = self.next_oid.max(new.catalog.next_oid);
         let id = self.new_database_id(&new.name)?;
@@ -110,18 +124,17 @@ impl Resolver<'_> {
         Ok(SchemaOp::batch(ops))
     }
 
-    /// Returns the database of the backup that `new` names, if this cluster can restore it.
-    fn find_original<'n>(&self, new: &'n NewRestore) -> SqlResult<&'n DatabaseDef> {
+    /// Returns the database `name` of the `backup`, if this cluster can restore it.
+    fn find_original<'n>(&self, backup: &'n Catalog, name: &str) -> SqlResult<&'n DatabaseDef> {
         let mut subscriptions = self.catalog.databases.subscriptions();
         if subscriptions.any(|def| matches!(def.scope, SubscriptionScope::Cluster { .. })) {
             return Err(refused("cannot restore a database into a live copy".to_owned())
                 .with_hint("Restore it into the source of the copy."));
         }
-        if new.catalog.next_oid > TableId::IMPORT_PROGRESS.0 - FREE_OIDS_MIN {
+        if backup.next_oid > TableId::IMPORT_PROGRESS.0 - FREE_OIDS_MIN {
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, "OIDs are exhausted"));
         }
-        let name = &new.restore.database;
-        match new.catalog.databases.by_name(name) {
+        match backup.databases.by_name(name) {
             Some(def) if def.restore.is_none() => Ok(def),
             Some(_) => Err(refused(format!("database \"{name}\" was itself being restored"))
                 .with_hint("Choose a later time or backup.")),
@@ -198,5 +211,9 @@ fn session_defaults(
 wire_enum!(RestoreRequest {
     0 = Begin(new),
     1 = Finish(database),
+    #[since(5)]
+    2 = BeginTables { catalog, source, copies },
+    #[since(5)]
+    3 = FinishTables(copies),
 });
 wire_struct!(NewRestore { catalog, name, restore });

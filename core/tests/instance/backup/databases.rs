@@ -12,7 +12,8 @@ impl Cluster {
         name: &str,
         until: Option<Timestamp>,
     ) -> SqlResult<()> {
-        let database = Some(Selection { source: "basalt".into(), name: name.into() });
+        let database =
+            Some(Selection { source: "basalt".into(), name: name.into(), tables: Vec::new() });
         run_blocking(restore(
             self,
             store,
@@ -151,7 +152,8 @@ fn refused_restore_of_a_database_changes_nothing() {
     let error = target.restore_as(&mut store, "shop", None).unwrap_err();
     let detail = "Database \"basalt\" needs these roles: \"reader\", \"writer\".";
     assert_eq!(error.fields.detail.as_deref(), Some(detail), "{error}");
-    let database = Some(Selection { source: "missing".into(), name: "shop".into() });
+    let database =
+        Some(Selection { source: "missing".into(), name: "shop".into(), tables: Vec::new() });
     let options = restore::Options { database, ..Default::default() };
     // The name is checked before any copied rows are read.
     let objects = store.len();
