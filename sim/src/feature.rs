@@ -81,6 +81,7 @@ features! {
         Inserts "inserts" 4 [] "insert-only rows and statistics";
         Rewrites "rewrites" 8 [] "a sequence, and a foreign key at READ COMMITTED beside rewrites";
         Exports "exports" 3 [] "transactions that share an exported snapshot";
+        Past "past" 4 [] "transfers, read as of earlier times";
         Notifications "notifications" 3 [] "LISTEN and NOTIFY";
         Databases "databases" 4 [] "databases that are created, copied and dropped";
     }
@@ -274,6 +275,8 @@ impl Feature {
             (Backup | LiveCopy, Tiers | Plugin) => true,
             // A restored cluster deletes expired rows by itself, and the old format has no expiry.
             (Backup | Upgrade, Expiry) => true,
+            // Its check relies on nearly true clocks. Cold tables and the old format have no past.
+            (Past, Clocks | Mistakes | ColdTables | Upgrade) => true,
             // The old format has no catalog leases, and a recovery can lose a revocation.
             (Upgrade | QuorumLoss, Revocations) => true,
             // The old format lacks the parameters, and a copy would inherit them.

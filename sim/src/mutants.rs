@@ -146,6 +146,7 @@ fn recipe_for(name: &str) -> Recipe {
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
         "LoseLastRow" => &[Plugin, Calm],
         "KeepIndexEntry" => &[Items],
+        "IgnoreLateCommits" => &[Past, Sharded, Calm],
         "RecoverShortestLog" => &[Inserts, QuorumLoss],
         "LeaseTooLong" | "AckBeforeCommit" | "AckAfterStepDown" => &[Inserts, Failovers],
         "IgnoreCatalogLeases" => &[Revocations, Replicated, Outage],

@@ -63,6 +63,8 @@ canaries! {
     LoseLastRow => "invariants",
     /// Index entries are left in place when their row version is rolled back or garbage collected.
     KeepIndexEntry => "invariants",
+    /// A read of the past misses the commits that a participant has applied after their stamps.
+    IgnoreLateCommits => "invariants",
     /// A recovery continues from the survivor with the shortest log.
     RecoverShortestLog => "raft",
     /// A lease lasts for two election timeouts.

@@ -26,13 +26,25 @@ pub fn check(history: &History) -> Result<(), String> {
     for operation in &operations {
         let Some(rows) = history.rows_read(operation) else { continue };
         if let Op::BankRead | Op::Snapshot | Op::ExportSnapshot { .. } = operation.invocation.op {
-            let balances = parse_balances(rows)?;
-            let (base, pending) = expected_balances(&all_transfers, operation);
-            check_reachable(&balances, base, &pending)
-                .map_err(|reason| format!("the balances are {balances:?}, but {reason}"))?;
+            let began = all_transfers.partition_point(|of| of.invoked_at < operation.ended_at());
+            let precedes = |transfer: &Operation<'_>| transfer.ended_at() < operation.invoked_at;
+            check_read(rows, &all_transfers[..began], precedes)?;
         }
     }
     Ok(())
+}
+
+/// Checks that the `rows` of a read reflect only `transfers`, and all acknowledged ones for which
+/// `precedes` holds.
+pub(super) fn check_read(
+    rows: &Rows,
+    transfers: &[&Operation<'_>],
+    precedes: impl Fn(&Operation<'_>) -> bool,
+) -> Result<(), String> {
+    let balances = parse_balances(rows)?;
+    let (base, pending) = expected_balances(transfers, precedes);
+    check_reachable(&balances, base, &pending)
+        .map_err(|reason| format!("the balances are {balances:?}, but {reason}"))
 }
 
 /// Extracts the balances from a read. Fails if an account is missing or the total has changed.
@@ -49,27 +61,22 @@ fn parse_balances(rows: &Rows) -> Result<Balances, String> {
     }
 }
 
-/// Returns the balances after the transfers that were acknowledged before `read` began, and the
-/// balance changes of each transfer that `read` may or may not reflect. `all_transfers` must be in
-/// invocation order.
+/// Returns the balances after the acknowledged `transfers` for which `precedes` holds, and the
+/// balance changes of each other one that has not failed.
 fn expected_balances(
-    all_transfers: &[&Operation<'_>],
-    read: &Operation<'_>,
+    transfers: &[&Operation<'_>],
+    precedes: impl Fn(&Operation<'_>) -> bool,
 ) -> (Balances, Vec<Balances>) {
     let mut base = [ACCOUNT_START; ACCOUNTS as usize];
     let mut pending = Vec::new();
-    for transfer in
-        all_transfers.iter().take_while(|transfer| transfer.invoked_at < read.ended_at())
-    {
+    for transfer in transfers {
         let Op::Transfer { from, to, amount } = transfer.invocation.op else { continue };
         let mut delta = [0; ACCOUNTS as usize];
         delta[from as usize] -= amount;
         delta[to as usize] += amount;
         match transfer.outcome() {
             Some(Outcome::Fail(_)) => {}
-            Some(Outcome::Ok(_)) if transfer.ended_at() < read.invoked_at => {
-                base = sum(base, delta)
-            }
+            Some(Outcome::Ok(_)) if precedes(transfer) => base = sum(base, delta),
             _ => pending.push(delta),
         }
     }

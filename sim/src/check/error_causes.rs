@@ -799,7 +799,9 @@ fn table_of(op: Op) -> Table {
     match op {
         Op::Write { .. } | Op::Read { .. } | Op::StaleRead { .. } => Table::Registers,
         Op::Insert { .. } => Table::Inserted,
-        Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } => Table::Accounts,
+        Op::Transfer { .. } | Op::Snapshot | Op::ExportSnapshot { .. } | Op::ReadPast { .. } => {
+            Table::Accounts
+        }
         Op::ItemWrite { .. } | Op::ItemDelete { .. } => Table::Items,
         Op::BatchInsert { .. } | Op::BatchRewrite { .. } => Table::Batches,
         Op::Family { .. } | Op::Race { .. } => Table::Family,

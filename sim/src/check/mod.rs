@@ -17,6 +17,7 @@ pub mod leases;
 pub mod linearizability;
 pub mod memory;
 pub mod outcomes;
+pub mod past_reads;
 pub mod possible_states;
 pub mod raft;
 pub mod replicas;
@@ -302,6 +303,7 @@ pub fn check_history(
         (Check::Staleness, staleness::check),
         (Check::Invariants, accounts::check),
         (Check::Invariants, exported_snapshots::check),
+        (Check::Invariants, past_reads::check),
         (Check::Invariants, sequences_fk::check),
         (Check::Sql, databases::check),
         (Check::Serializability, transactions::check),

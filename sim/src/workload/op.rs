@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::databases::DatabaseAction;
 use super::read_committed::Race;
-use super::snapshots::NO_SUCH_SNAPSHOT;
+use super::snapshots::{NO_HISTORY, NO_SUCH_SNAPSHOT};
 use super::transaction::Transaction;
 
 /// The number of rows in the `registers` table. Keys start at 0, and every value is initially 0.
@@ -102,6 +102,10 @@ pub enum Op {
     },
     /// Reads all accounts in the snapshot of another client.
     ImportSnapshot,
+    /// Reads all accounts as of about `ago_ms` earlier.
+    ReadPast {
+        ago_ms: u64,
+    },
     /// Inserts a row with a new ID into `events` and sends the ID as a notification.
     Notify {
         id: i64,
@@ -235,6 +239,7 @@ impl Op {
                 | Op::Snapshot
                 | Op::ExportSnapshot { .. }
                 | Op::ImportSnapshot
+                | Op::ReadPast { .. }
                 | Op::Listen
                 | Op::Statistics { .. }
                 | Op::Cancel { .. }
@@ -250,6 +255,7 @@ impl Op {
                 | Op::Snapshot
                 | Op::ExportSnapshot { .. }
                 | Op::ImportSnapshot
+                | Op::ReadPast { .. }
                 | Op::NotifyBlock { .. }
                 | Op::Listen
                 | Op::Statistics { .. }
@@ -357,6 +363,7 @@ impl Op {
             Op::Race { race } => race.may_fail_with(code),
             Op::Database { action, .. } => action.may_fail_with(code),
             Op::ImportSnapshot => code == NO_SUCH_SNAPSHOT,
+            Op::ReadPast { .. } => code == NO_HISTORY,
             Op::Schema { change: SchemaChange::KeyInserted } => code == "42P16",
             Op::Transaction(transaction) => transaction.may_fail_with(code),
             _ => false,

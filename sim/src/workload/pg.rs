@@ -32,7 +32,7 @@ use super::op::ForeignKeyChange::{AddParent, RemoveChildren};
 use super::op::{ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, Op, REGISTERS, SchemaChange, text};
 use super::protocol::{Response, SessionOptions, SetupOption, TightLimit};
 use super::read_committed::{self, RaceScript};
-use super::snapshots::{ImportScript, SnapshotScript};
+use super::snapshots::{ImportScript, PastScript, SnapshotScript};
 use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
 use super::wire::{StatementCache, annotate};
@@ -315,6 +315,7 @@ fn start_multi_statement(
             ScriptedTransaction::start(op, SnapshotScript::exported(name))
         }
         Op::ImportSnapshot => ScriptedTransaction::start(op, ImportScript::default()),
+        Op::ReadPast { ago_ms } => ScriptedTransaction::start(op, PastScript::new(ago_ms)),
         Op::NotifyBlock { id, commits } => {
             ScriptedTransaction::start(op, NotifyScript { id, commits })
         }

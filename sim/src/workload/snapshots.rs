@@ -1,9 +1,11 @@
 //! Read-only transactions on the accounts. Some share a snapshot, as the workers of
-//! `pg_dump --jobs` do.
+//! `pg_dump --jobs` do, and some read the past.
 //!
 //! An exporter publishes its name and its snapshot's identifier as its `application_name`, and an
 //! importer finds them in `pg_stat_activity`.
 
+use basalt_core::backup::archive::format_stamp;
+use basalt_core::base::Timestamp;
 use basalt_core::pgwire::client::Reply;
 
 use super::history::Rows;
@@ -14,6 +16,8 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY";
 const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 /// The SQLSTATE for a snapshot whose exporter has ended.
 pub const NO_SUCH_SNAPSHOT: &str = "22023";
+/// The SQLSTATE for a time that the history of a table does not reach.
+pub const NO_HISTORY: &str = "72000";
 
 /// Reads the accounts twice, and checks that both reads match.
 #[derive(Debug)]
@@ -126,4 +130,53 @@ fn published_snapshot(reply: &Reply) -> Option<(i64, String)> {
     let published = reply.results.last()?.rows.first()?.first()?.as_ref()?;
     let (name, identifier) = std::str::from_utf8(published).ok()?.split_once('/')?;
     Some((name.parse().ok()?, identifier.to_owned()))
+}
+
+/// The spacing of the times that are read. It is coarse enough for several clients to choose the
+/// same one, before and after its versions have been collected.
+const PAST_STEP_US: u64 = 5_000;
+
+/// Reads the accounts as of an earlier time. The last row of the result is that time, in
+/// microseconds since the Unix epoch.
+#[derive(Debug)]
+pub struct PastScript {
+    ago_ms: u64,
+    time_us: u64,
+    seen: Rows,
+}
+
+impl PastScript {
+    pub fn new(ago_ms: u64) -> PastScript {
+        PastScript { ago_ms, time_us: 0, seen: Rows::new() }
+    }
+}
+
+impl Script for PastScript {
+    fn statement(&self, at: usize) -> Option<Statement> {
+        let time = Value::Literal(format_stamp(Timestamp::from_micros(self.time_us)));
+        let begin =
+            Statement { parameters: vec![time], ..Statement::plain("BEGIN AS OF SYSTEM TIME $1") };
+        let now = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::BIGINT";
+        let [now, read, commit] = [now, READ, "COMMIT"].map(Statement::plain);
+        [now, begin, read, commit].into_iter().nth(at)
+    }
+
+    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
+        if at == 0 {
+            let (now_us, _) = *rows(reply)?.first().ok_or("there is no time")?;
+            let time_us = now_us.cast_unsigned() - self.ago_ms * 1_000;
+            self.time_us = time_us - time_us % PAST_STEP_US;
+        } else if at == 2 {
+            self.seen = [rows(reply)?, vec![(self.time_us.cast_signed(), None)]].concat();
+        }
+        Ok(())
+    }
+
+    fn rows_after(&self, statements: usize) -> Option<&Rows> {
+        (statements > 2).then_some(&self.seen)
+    }
+
+    fn take_rows(&mut self) -> Rows {
+        std::mem::take(&mut self.seen)
+    }
 }

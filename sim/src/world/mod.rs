@@ -44,6 +44,7 @@ use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
 use crate::check::conflict_evidence::LoggedWrites;
+use crate::check::past_reads::CLOCK_ERROR_US;
 use crate::check::{Check, Disturbances, Failure, Monitor, SuccessRates, Waivers};
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -294,7 +295,8 @@ impl<'a> World<'a> {
             .into_iter()
             .map(|config| {
                 let mut rng = root.fork(&format!("clock/{}", config.name));
-                let offset_us = rng.below(200_001) as i64 - 100_000;
+                let error_us = if plan.has(Feature::Past) { CLOCK_ERROR_US } else { 100_000 };
+                let offset_us = rng.below(2 * error_us + 1) as i64 - error_us as i64;
                 let clock = Clock::new(rng.below(1_000_000_000_000), offset_us);
                 let disk_rng = root.fork(&format!("disk/{}", config.name));
                 let mut disk = Disk::new(disk_rng);

@@ -16,6 +16,7 @@ mod check_leases;
 mod check_linearizability;
 mod check_memory;
 mod check_outcomes;
+mod check_past_reads;
 mod check_possible_states;
 mod check_raft;
 mod check_replicas;

@@ -108,6 +108,8 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("feed: a live copy is compared with the history", &[Feed, LiveCopy], 1),
     ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves], 0),
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify], 17),
+    ("history: a commit has crossed the time that is read", &[Past, Sharded, Failovers], 0),
+    ("history: a time is refused", &[Past, Moves], 0),
     ("governor: buckets move by load", &[HotSpots, Paced], 1),
     ("operator: a replica set is expelled although its rows fit nowhere", &[Shortage, Sharded], 0),
     ("operator: a damaged WAL is reported", &[Inserts, Replicated, Verify], 0),

@@ -62,7 +62,8 @@ impl History {
         period: Range<Timestamp>,
         prepared: &Rc<PreparedTransaction>,
     ) {
-        if self.start.is_some() && !period.is_empty() {
+        if self.start.is_some() && !period.is_empty() && !basalt_runtime::canary!(IgnoreLateCommits)
+        {
             self.late_commits.push_back(LateCommit { index, period, prepared: prepared.clone() });
         }
     }

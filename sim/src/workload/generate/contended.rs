@@ -36,6 +36,7 @@ fn generators(workload: Feature) -> Vec<(u64, OpGenerator)> {
             vec![(8, racing_block), (3, restock), (2, orphans), (2, |_, _, _, _| Op::TakeNumber)]
         }
         Feature::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
+        Feature::Past => vec![(3, transfer), (2, read_past)],
         Feature::Notifications => vec![(1, notify)],
         Feature::Databases => vec![(2, insert), (1, read_inserted)],
         _ => Vec::new(),
@@ -143,6 +144,13 @@ fn rewriting_client(client: u16, rng: &mut Rng) -> ClientPlan {
         if k % 2 == 1 { Op::Orphans } else { Op::Race { race } }
     };
     ClientPlan { think_us: DDL_THINK_US / 2, ..client_of(op) }
+}
+
+/// Generates a read of a time at which transactions may still be committing, or of one that may
+/// precede a fault.
+fn read_past(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
+    let ago_ms_max = *rng.choose(&[1, 20, 200, 2_000]).expect("not empty");
+    Op::ReadPast { ago_ms: rng.below(ago_ms_max) }
 }
 
 fn notify(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
