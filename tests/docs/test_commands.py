@@ -69,6 +69,7 @@ def run(command, directory):
         "docs/tutorial.md",
         "docs/cluster/cold-tables.md",
         "docs/sql/partitioning.md",
+        "docs/sql/reading-the-past.md",
         "docs/sql/row-expiry.md",
         "docs/sql/schema-changes.md",
         "docs/sql/collations.md",

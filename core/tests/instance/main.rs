@@ -95,6 +95,7 @@ mod optimizer;
 mod other_dialects;
 mod overload;
 mod partitions;
+mod past;
 mod placement;
 mod preemption;
 mod printed_statements;
