@@ -11,6 +11,7 @@
 //! so a field or variant that is added after a release must be marked `#[since(n)]` with the
 //! [format](crate::format) that introduces it.
 
+use crate::error::RivalStatement;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
