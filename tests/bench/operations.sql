@@ -151,3 +151,57 @@ CREATE FUNCTION f(day date) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
     RETURN extract(month FROM day) * 1000; END $$;
 -- run
 \for 20 SELECT sum(v) FROM part WHERE k >= f('2026-03-01') AND k < f('2026-04-01');
+
+-- operation: A large value, updated with a check constraint
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int CHECK (views >= 0));
+INSERT INTO d SELECT 1, jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+-- run
+\for 30 UPDATE d SET views = views + 1 WHERE id = 1;
+
+-- operation: A large value, updated through an index
+CREATE TABLE d (id int PRIMARY KEY, slug text UNIQUE, body jsonb, views int);
+INSERT INTO d SELECT 1, 'a', jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+-- run
+\for 30 UPDATE d SET views = views + 1 WHERE slug = 'a' RETURNING views;
+
+-- operation: A large value, updated with a trigger
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int, changed timestamptz);
+INSERT INTO d SELECT 1, jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    NEW.changed := now(); RETURN NEW; END $$;
+CREATE TRIGGER touch BEFORE UPDATE ON d FOR EACH ROW EXECUTE FUNCTION touch();
+-- run
+\for 30 UPDATE d SET views = views + 1 WHERE id = 1;
+
+-- operation: A large value, updated by an upsert
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int);
+INSERT INTO d SELECT 1, jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+-- run
+\for 30 INSERT INTO d (id, views) VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET views = d.views + 1;
+
+-- operation: A large value, updated beside its index
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int);
+INSERT INTO d SELECT 1, jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+CREATE INDEX ON d USING gin (body);
+CREATE INDEX ON d ((body ->> 'k1'));
+-- run
+\for 10 UPDATE d SET views = views + 1 WHERE id = 1;
+
+-- operation: A large value, locked and referenced
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int);
+CREATE TABLE note (id serial PRIMARY KEY, d int REFERENCES d);
+INSERT INTO d SELECT 1, jsonb_object_agg('k' || i, md5(i::text)), 0 FROM generate_series(1, [2300x]) i;
+-- run
+\for 30 BEGIN \; SELECT views FROM d WHERE id = 1 FOR UPDATE \; INSERT INTO note (d) VALUES (1)
+    \; COMMIT;
+
+-- operation: A large value, joined and filtered
+CREATE TABLE d (id int PRIMARY KEY, body jsonb, views int);
+CREATE TABLE note (id int PRIMARY KEY, d int);
+INSERT INTO d SELECT n, jsonb_object_agg('k' || i, md5(i::text)), n
+    FROM generate_series(1, [2300x]) i, generate_series(1, 5) n GROUP BY n;
+INSERT INTO note SELECT i, 1 + i % 5 FROM generate_series(1, 20) i;
+-- run
+\for 20 SELECT views FROM note JOIN d ON d.id = note.d WHERE note.id < 9
+    \; SELECT id, views + 1 FROM d WHERE id = 2 AND views > 0 \; SELECT id, views FROM d
+    \; SELECT sum(views) FROM d WHERE id IN (1, 2, 3);
