@@ -12,6 +12,7 @@ use basalt_types::format_settings::{FormatSettings, IntervalStyle, TextContext};
 
 use crate::engine::Engine;
 use crate::message_loop::Session;
+use crate::replay::journal::Obstacle;
 use crate::runner::only_in_block;
 
 /// The time that a transaction reads.
@@ -56,7 +57,9 @@ impl<E: Engine> Session<E> {
     /// # Errors
     /// `25P01` outside a transaction, `25001` after its first query, `0A000` for `READ WRITE`, or
     /// as [`parse_stamp`] and [`read_past`](crate::StatementEngine::read_past).
-    pub(crate) async fn read_past(&self, time: &str, modes: TransactionModes) -> SqlResult<()> {
+    pub(crate) async fn read_past(&mut self, time: &str, modes: TransactionModes) -> SqlResult<()> {
+        // A replay would run the statements in a new transaction, which reads the present.
+        self.client.journal.give_up(Obstacle::OtherStatement);
         let transaction = self.context.transaction.as_deref();
         let transaction = transaction.ok_or_else(|| only_in_block("AS OF SYSTEM TIME"))?;
         if !transaction.is_unused() || self.savepoint_count() > 0 {
