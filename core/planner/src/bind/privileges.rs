@@ -14,7 +14,7 @@ use basalt_ast::{LockClause, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::{Required, Requirement};
 use basalt_catalog::catalog::relation_kind_name;
-use basalt_catalog::ddl::{DdlRequest, generation_expr};
+use basalt_catalog::ddl::{DdlRequest, DomainAlteration, TypeAlteration, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
 use basalt_parser::{Maintenance, MaintenanceTarget, ReindexScope, SessionStmt, Stmt};
@@ -23,6 +23,7 @@ use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
+use basalt_types::user_type::DomainDef;
 
 use super::dml::updatable_view::{DmlTarget, reading_role};
 use super::dml::without_position;
@@ -378,6 +379,15 @@ impl Binder<'_> {
         }
     }
 
+    /// Records that the statement checks values against the constraints of `domain`, and so calls
+    /// their functions. A definition that stores such a check thereby depends on them too.
+    pub(super) fn require_domain_calls(&mut self, domain: &DomainDef) {
+        for oid in domain.checks.iter().flat_map(|check| &check.calls) {
+            self.require(Requirement::Execute(*oid));
+            self.access.relations.calls.push(*oid);
+        }
+    }
+
     /// If the statement reads a column of the view that it modifies, requires everything that a
     /// query on the view would.
     pub(super) fn require_view_definition(&mut self, target: &DmlTarget) -> SqlResult<()> {
@@ -509,9 +519,17 @@ pub(super) fn may_use_schema(context: &BindContext<'_>, schema: &str) -> bool {
 pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
     let only_stores = match &prepared.plan {
         Plan::Ddl(Ddl { tag: "REINDEX", .. }, _) => false,
-        Plan::Ddl(Ddl { request, populate: None, .. }, _) => {
-            !matches!(request, Some(DdlRequest::AlterTable(_) | DdlRequest::CreateIndex(_)))
-        }
+        Plan::Ddl(Ddl { request, populate: None, .. }, _) => !matches!(
+            request,
+            Some(
+                DdlRequest::AlterTable(_)
+                    | DdlRequest::CreateIndex(_)
+                    | DdlRequest::AlterType {
+                        alteration: TypeAlteration::Domain(DomainAlteration::AddCheck(_)),
+                        ..
+                    }
+            )
+        ),
         _ => false,
     };
     // The creator of a trigger, an aggregate or an operator needs the privilege on the functions

@@ -221,6 +221,9 @@ impl DdlBinder<'_, '_> {
         let Some(def) = state.draft.columns.last_mut() else { return Ok(()) };
         def.nullable &= !is_key;
         let def = def.clone();
+        if let Some(domain) = &def.domain {
+            self.require_domain_calls(domain);
+        }
         let domain_default = def.domain.as_ref().and_then(|domain| domain.default.as_ref());
         let value =
             match def.default.as_ref().or(domain_default.filter(|_| def.generated.is_none())) {
@@ -348,6 +351,9 @@ impl DdlBinder<'_, '_> {
         let ty = collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
         let ty = self.exprs.column_type(ty);
         check_no_generated_dependency(state, at)?;
+        if let Some(domain) = &domain {
+            self.require_domain_calls(domain);
+        }
         let old = state.draft.columns[at].clone();
         let before = draft_scope(&table_draft(&state.table))?;
         let input = match using {

@@ -170,6 +170,7 @@ impl Binder<'_> {
     ) -> SqlResult<Vec<Expr>> {
         Self::check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
+        self.require_domain_calls(domain);
         let mut conditions = Vec::new();
         for check in RowCheckStep::for_domain(domain, value)? {
             let text = |text: String| Expr::constant(Datum::text(text), SqlType::Text);
@@ -189,6 +190,7 @@ impl Binder<'_> {
     pub(super) fn satisfies_domain(&mut self, value: &Expr, domain: &DomainDef) -> SqlResult<Expr> {
         Self::check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
+        self.require_domain_calls(domain);
         let holds = |check: RowCheckStep| Expr::IsTruth {
             input: Box::new(check.condition),
             truth: basalt_expr::tree::Truth::False,
