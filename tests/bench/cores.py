@@ -51,6 +51,9 @@ SCHEMA = """
     INSERT INTO stock SELECT t, i, 0 FROM generate_series(1, 2000) t, generate_series(1, 10) i;
     CREATE TABLE post (id int PRIMARY KEY, author int, title text);
     INSERT INTO post SELECT g, g % 2000 + 1, 'title' FROM generate_series(1, 6000) g;
+    CREATE TABLE review (id int PRIMARY KEY, branch int, body text);
+    INSERT INTO review SELECT g, g % 2000 + 1, 'body' FROM generate_series(1, 20000) g;
+    CREATE INDEX ON review (branch);
     CREATE INDEX post_author ON post (author) INCLUDE (title);
     CREATE FUNCTION sell(t int, i int, s bigint) RETURNS int LANGUAGE plpgsql AS $$
         DECLARE result int;
@@ -77,6 +80,7 @@ VARIABLES = r"""
 \set teller random(1, 10000)
 \set branch random(1, 2000)
 \set item random(1, 9)
+\set tenth random(1, 10)
 \set delta random(-5000, 5000)
 \set unique random(1, 1000000000000000)
 """
@@ -95,6 +99,16 @@ UPDATE stock SET count = count + 1 WHERE tenant = :branch AND id = 10;
 INSERT INTO sale VALUES (:branch, :unique, :item);
 END;
 """
+# Nine small joins for each update.
+MIX = r"""\if :tenth = 1
+UPDATE branch SET balance = balance + :delta WHERE id = :branch;
+\else
+SELECT b.balance, r.id, r.body FROM branch b JOIN review r ON r.branch = b.id
+WHERE b.id = :branch ORDER BY r.id DESC LIMIT 5;
+\endif
+"""
+# The time, in seconds, within which mirrors of these tables appear under load.
+MIRROR_TIME = 3
 
 
 @dataclass
@@ -111,6 +125,10 @@ class Workload:
 WORKLOADS = {
     "home-read": Workload("Home: read by key, busiest thread", "home", READ, 0.5),
     "home-tpcb": Workload("Home: TPC-B, busiest thread", "home", TPCB, 0.6),
+    "home-mix": Workload("Home: joins and 10% updates, busiest thread", "home", MIX, 0.43),
+    "home-blocks": Workload(
+        "Home: the same in blocks, busiest thread", "home", f"BEGIN;\n{MIX}END;\n", 0.5
+    ),
     "read": Workload("Read by key", "sharded", READ, 1.3),
     "index": Workload(
         "Read by a covering global index",
@@ -152,12 +170,13 @@ def load(url, placement):
         db.execute("ANALYZE")
 
 
-def pgbench(url, workload, transactions):
-    """Runs about `transactions` in total, and returns their exact number."""
+def pgbench(url, workload, transactions=None, seconds=None):
+    """Runs about `transactions` in total, or for `seconds`, and returns their exact number."""
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
         file.write(VARIABLES + workload.script)
         file.flush()
-        flags = ["--max-tries=100", f"-c{CLIENTS}", f"-t{max(transactions // CLIENTS, 1)}"]
+        length = f"-T{seconds}" if seconds else f"-t{max(transactions // CLIENTS, 1)}"
+        flags = ["--max-tries=100", f"-c{CLIENTS}", length]
         report = run("pgbench", "-n", "-Mprepared", "-f", file.name, *flags, url, timeout=1200)
     return int(re.search(r"actually processed: (\d+)", report)[1])
 
@@ -198,7 +217,8 @@ class Basalt:
 
     def measure(self, workload, transactions):
         """Returns the CPU microseconds, messages and log entries per transaction."""
-        pgbench(self.node.url(), workload, 10 * CLIENTS)
+        seconds = MIRROR_TIME if workload.placement == "home" else None
+        pgbench(self.node.url(), workload, 10 * CLIENTS, seconds)
         times, messages, entries = self.counters()
         count = pgbench(self.node.url(), workload, transactions)
         after = self.counters()
