@@ -35,6 +35,8 @@ pub struct NodeConfig {
     pub common_peers: Vec<PeerAddr>,
     /// Whether the instance runs this release, and not the previous one of a rolling upgrade.
     pub is_upgraded: bool,
+    /// Whether a cluster that the instance bootstraps sorts text by the rules of a language.
+    pub has_locale: bool,
     pub limits: LimitOverrides,
     /// The blocks of all cold files of the run, from which the checks read cold tables.
     pub archive: Archive,

@@ -55,11 +55,12 @@ class Migration:
     """A new database on each server, and a directory in which to run the commands of a guide."""
 
     def __init__(self, servers, name, directory):
-        for server in servers:
-            run("psql", server.url(), "-c", f"CREATE DATABASE {name}")
+        locale = "TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv'"
+        run("psql", servers[0].url(), "-c", f"CREATE DATABASE {name} {locale}")
         self.source, self.target = (of.url().removesuffix("basalt") + name for of in servers)
-        self.old, self.new = (psycopg.connect(of, autocommit=True) for of in self.urls())
         self.directory = directory
+        self.run(*steps("Creating the database"))
+        self.old, self.new = (psycopg.connect(of, autocommit=True) for of in self.urls())
 
     def urls(self):
         return self.source, self.target
@@ -71,6 +72,8 @@ class Migration:
     def check_application(self):
         """Finishes the migration of `APPLICATION`, and uses the result as its owner."""
         assert self.run(*steps("Finishing")) == ""
+        order = "SELECT array_agg(x ORDER BY x) FROM unnest('{Ä,z,B,a}'::text[]) x"
+        assert value(self.new, order) == value(self.old, order) == ["a", "B", "z", "Ä"]
         for table in ("shop.payer", 'shop."Invoice"', "shop.unpaid"):
             assert rows(self.new, table) == rows(self.old, table) != []
         with psycopg.connect(self.target, user="clerk", password="Clerk-pass1") as db:

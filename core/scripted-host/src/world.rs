@@ -128,6 +128,8 @@ pub struct World {
     pub now: u64,
     /// Varies the random seeds of all instances.
     pub seed: u64,
+    /// The locale with which the first instance creates the cluster.
+    pub locale: basalt_core::config::InitialLocale,
     pub nodes: Vec<Node>,
     /// The pending inputs by time and ID, each with its node and that node's generation.
     pub queue: BTreeMap<(u64, u64), (usize, u64, NodeInput)>,
@@ -184,7 +186,7 @@ impl World {
             formats: Default::default(),
             replication_factor: 1,
             has_default_factor: false,
-            locale: Default::default(),
+            locale: self.locale.clone(),
             // Most tests are about distribution, so their plain tables must not stay together.
             parameters: [
                 ("default_placement".into(), "sharded".into()),

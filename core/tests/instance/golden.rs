@@ -24,7 +24,11 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new() -> Session {
-        let mut world = World::new();
+        Session::on_one_instance(World::new())
+    }
+
+    /// Starts one instance in `world`, which has none yet, and connects to it.
+    pub(super) fn on_one_instance(mut world: World) -> Session {
         world.add(1);
         world.run(Duration::from_secs(2));
         Session::in_world(world)

@@ -31,7 +31,7 @@ use bytes::{Bytes, BytesMut};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use golden::Session;
-use world::{MS, audit, change_limits, replica_sets, spill_early};
+use world::{MS, audit, change_limits, replica_sets_in, spill_early};
 
 /// The folders with scripts, relative to `core/tests`.
 const FOLDERS: [&str; 2] = ["instance/scripts", "../testkit/golden"];
@@ -68,6 +68,8 @@ struct Modifiers {
     has_slow_turns: bool,
     /// `read-committed`: that is the default isolation level.
     is_read_committed: bool,
+    /// `locale`: the cluster has the locale `en_US.UTF-8`.
+    has_locale: bool,
     /// `routines`: the statements also run inside `DO` blocks. See [`run_in_routines`].
     uses_routines: bool,
     /// `one-line`: each line of the script is `expression => result`.
@@ -104,6 +106,7 @@ impl Variant {
                 "slices" => modifiers.has_short_slices = true,
                 "slow-turns" => modifiers.has_slow_turns = true,
                 "read-committed" => modifiers.is_read_committed = true,
+                "locale" => modifiers.has_locale = true,
                 "routines" => (modifiers.uses_routines, modifiers.has_slow_turns) = (true, true),
                 "one-line" => modifiers.is_one_line = true,
                 _ => {
@@ -123,17 +126,22 @@ impl Variant {
     /// Starts the cluster of this variant, and returns a session on it.
     fn start(&self) -> Session {
         let modifiers = &self.modifiers;
+        let mut world = world::World::new();
+        if modifiers.has_locale {
+            world.locale.lc_collate = Some("en_US.UTF-8".to_owned());
+            world.locale.lc_ctype = world.locale.lc_collate.clone();
+        }
         let mut session = match self.target {
             Target::Executor => unreachable!("the executor runs without an instance"),
-            Target::ReplicaSets(1) => Session::new(),
+            Target::ReplicaSets(1) => Session::on_one_instance(world),
             Target::ReplicaSets(count) => {
-                let mut session = Session::in_world(replica_sets(count));
+                let mut session = Session::in_world(replica_sets_in(world, count));
                 if !modifiers.keeps_account {
                     assert_eq!(session.run("drop table account"), "DROP TABLE");
                 }
                 session
             }
-            Target::Home => session_outside_home(),
+            Target::Home => session_outside_home(world),
         };
         let world = &mut session.world;
         if modifiers.has_slow_turns {
@@ -257,8 +265,7 @@ fn check_layout(script: &str, variant: &Variant) -> Result<(), &'static str> {
 }
 
 /// Returns a session on an instance that forwards its statements to the home of the database.
-fn session_outside_home() -> Session {
-    let mut world = world::World::new();
+fn session_outside_home(mut world: world::World) -> Session {
     for _ in 0..2 {
         world.add_with(|config| config.parameters.clear());
         world.run(Duration::from_secs(1));

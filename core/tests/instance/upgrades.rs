@@ -264,6 +264,50 @@ fn index_with_changed_results_is_unused_until_it_is_rebuilt() {
 }
 
 #[test]
+fn index_on_the_case_of_letters_is_rebuilt() {
+    let mut world = unfinalized_cluster(
+        "create table t (id int primary key, name text); insert into t values (1, 'İpek');
+        create index on t (lower(name)); create index on t ((name ilike 'i%'));
+        create index on t ((name ~* 'İ')); create index on t ((name ~* '^a'));
+        create index on t (lower(name collate \"C\"))",
+    );
+    let tests = [
+        "lower(name) = 'ipek'",
+        "name ilike 'i%'",
+        "name ~* 'İ'",
+        "name ~* '^a'",
+        "lower(name collate \"C\") = 'ipek'",
+    ];
+    let uses = |world: &mut World| tests.map(|test| uses_index(world, "t", test));
+    assert_eq!(uses(&mut world), [false, false, false, true, true]);
+    finalize(&mut world).unwrap();
+    world.run(Duration::from_secs(10));
+    assert_eq!(uses(&mut world), [true; 5]);
+    world.expect(0, CONN, &[("select name from t where lower(name) = 'ipek'", "İpek")]);
+}
+
+#[test]
+fn locales_of_languages_need_the_finalization() {
+    let mut world = unfinalized_cluster(
+        "create collation ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+    );
+    let statements = [
+        ("create database german locale 'de_DE.UTF-8'", "CREATE DATABASE"),
+        ("create database swedish locale_provider icu icu_locale 'sv'", "CREATE DATABASE"),
+        ("create collation french (locale = 'fr_FR.UTF-8')", "CREATE COLLATION"),
+        ("select 'a' < 'B' collate \"en_US.utf8\"", "SELECT 1"),
+        ("select array_position('{a}'::text[] collate ci, 'A')", "SELECT 1"),
+    ];
+    world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "until the upgrade is finalized")));
+    world.expect(0, CONN, &[("create database plain locale 'C'", "CREATE DATABASE")]);
+    finalize(&mut world).unwrap();
+    world.run(Duration::from_secs(5));
+    world.expect(0, CONN, &statements);
+    let order = "select string_agg(x, '' order by x) from unnest('{a,B}'::text[]) x";
+    world.expect(0, CONN, &[(order, "Ba")]);
+}
+
+#[test]
 fn new_index_on_a_table_of_the_previous_format_needs_no_rebuild() {
     let mut world = unfinalized_cluster("create table t (id int primary key, name text)");
     finalize(&mut world).unwrap();

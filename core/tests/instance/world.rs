@@ -20,8 +20,12 @@ pub fn served_buckets(world: &World, at: usize) -> usize {
 /// Returns `count` single-instance replica sets with 1,000 rows of `account` balanced over them.
 /// Connection 1 is connected to every instance.
 pub fn replica_sets(count: usize) -> World {
+    replica_sets_in(World::new(), count)
+}
+
+/// Like [`replica_sets`], but adds the instances to `world`, which has none yet.
+pub fn replica_sets_in(mut world: World, count: usize) -> World {
     const A: ConnId = ConnId(1);
-    let mut world = World::new();
     world.add(1);
     world.run(Duration::from_millis(300));
     world.connect(0, A);

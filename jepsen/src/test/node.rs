@@ -133,6 +133,8 @@ impl Node {
         let log = OpenOptions::new().create(true).append(true).open(&self.log).map_err(failed)?;
         let errors: File = log.try_clone().map_err(failed)?;
         let mut command = self.executables.command(self.release);
+        // A run must not depend on the language of its environment.
+        command.env("BASALT_INIT_LOCALE", "C.UTF-8");
         command.arg("run").args(&self.flags).stdin(Stdio::null()).stdout(log).stderr(errors);
         if self.instances > 1 {
             command.arg(format!("--cores=0-{}", self.instances - 1));

@@ -237,6 +237,37 @@ pub fn default_file() -> String {
 mod tests {
     use super::*;
 
+    #[test]
+    fn locale_comes_from_the_flag_or_else_from_the_process() {
+        let locale = |flag: Option<&str>, variables: &[(&str, &str)]| {
+            let variable = |name: &str| {
+                variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).to_owned())
+            };
+            let overrides = Vec::from_iter(flag.map(|name| format!("cluster.init_locale={name}")));
+            let sources = Sources {
+                overrides,
+                process_locale: process_locale(variable),
+                ..Sources::default()
+            };
+            let locale = sources.resolve()?.locale.resolve().unwrap();
+            anyhow::Ok(format!("{} {}", locale.lc_collate(), locale.lc_ctype()))
+        };
+        let (german, swedish) = (("LANG", "de_DE.UTF-8"), ("LC_COLLATE", "sv_SE.ISO-8859-1"));
+        for (flag, variables, expected) in [
+            (None, &[][..], "C C.UTF-8"),
+            (None, &[german, ("LC_ALL", "")], "de_DE.UTF-8 de_DE.UTF-8"),
+            (None, &[german, swedish], "sv_SE.UTF-8 de_DE.UTF-8"),
+            (None, &[german, swedish, ("LC_ALL", "POSIX")], "C C.UTF-8"),
+            (None, &[german, ("LC_CTYPE", "UTF-8")], "de_DE.UTF-8 C.UTF-8"),
+            (Some("C"), &[german], "C C"),
+            (Some("fr_FR.utf8"), &[german], "fr_FR.utf8 fr_FR.utf8"),
+        ] {
+            assert_eq!(locale(flag, variables).unwrap(), expected, "{flag:?} {variables:?}");
+        }
+        let error = locale(Some("english"), &[]).unwrap_err().to_string();
+        assert!(error.contains("invalid LC_COLLATE locale name"), "{error}");
+    }
+
     fn sources() -> Sources {
         let file = "cluster: {name: from-file}\ninstance:\n  tier: from-file\n  memory: 2G\n  \
                     listen: 10.0.0.1:1\n  replicaset_name: from-file\n";

@@ -10,6 +10,8 @@ pub fn basalt<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_basalt"));
     // Without a home, the command neither finds nor registers the developer's local instances.
     command.args(args).stdin(Stdio::null()).env_remove("HOME").env_remove("XDG_STATE_HOME");
+    // The order of text must not follow the developer's language.
+    command.env("BASALT_INIT_LOCALE", "C.UTF-8");
     command
 }
 

@@ -1,0 +1,76 @@
+"""The locales of databases: their sources, and their way through dumps, backups and subscriptions."""
+
+import subprocess
+
+import pytest
+
+from tests.cluster.test_backup import basalt, sockets
+from tests.harness.cluster import USER, Cluster
+from tests.harness.postgres import Postgres
+from tests.harness.process import run
+from tests.harness.replication import POSTGRES_SETTINGS, connect, make_superuser
+
+pytestmark = pytest.mark.needs("initdb", "pg_ctl", "psql", "pg_dump")
+
+SWEDISH = ["adam", "Bob", "Zoe", "Åsa"]
+NAMES = """
+    CREATE TABLE person (name text PRIMARY KEY CHECK (name >= 'a')) PARTITION BY RANGE (name);
+    CREATE TABLE early PARTITION OF person FOR VALUES FROM (MINVALUE) TO ('m');
+    CREATE TABLE late PARTITION OF person FOR VALUES FROM ('m') TO (MAXVALUE);
+    INSERT INTO person VALUES ('Zoe'), ('Åsa'), ('adam'), ('Bob')"""
+
+
+def names(url):
+    return run("psql", "-XAt", url, "-c", "SELECT name FROM person ORDER BY name").split()
+
+
+def cluster_in(language):
+    """Returns a cluster of one instance that has no flag for its locale, and `language` as LC_ALL."""
+    cluster = Cluster(1)
+    cluster.nodes[0].environment = {"LC_ALL": language, "BASALT_INIT_LOCALE": None}
+    return cluster
+
+
+def test_cluster_keeps_the_locale_of_its_first_environment(tmp_path):
+    with cluster_in("sv_SE.UTF-8") as source, cluster_in("de_DE.UTF-8") as target:
+        (node,) = source.nodes
+        with connect(node) as db:
+            db.execute(NAMES)
+        node.stop()
+        node.environment["LC_ALL"] = "C"
+        node.start()
+        node.wait_ready()
+        assert names(node.url()) == SWEDISH
+
+        basalt("backup", "--to", tmp_path, *sockets(source))
+        target.nodes[0].admin(f"DROP OWNED BY {USER};\nDROP USER {USER};\n")
+        basalt("restore", "--from", tmp_path, *sockets(target))
+        assert names(target.nodes[0].url()) == SWEDISH
+
+
+def test_dumps_carry_the_locale_and_a_subscription_reports_another():
+    def copy(source, target):
+        script = run("pg_dump", "--create", "--no-publications", source.url().removesuffix("basalt") + "shop")
+        run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", target.url(), input=script)
+
+    with Postgres(settings=POSTGRES_SETTINGS) as postgres, Cluster(1) as cluster:
+        make_superuser(cluster)
+        (node,) = cluster.nodes
+        old, new = (of.url().removesuffix("basalt") + "shop" for of in (postgres, node))
+        create = "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
+        run("psql", postgres.url(), "-c", create)
+        run("psql", old, "-c", NAMES, "-c", "CREATE PUBLICATION nothing")
+        copy(postgres, node)
+        assert names(new) == names(old) == SWEDISH
+
+        subscribe = (
+            f"CREATE SUBSCRIPTION s CONNECTION '{old}' PUBLICATION nothing "
+            "WITH (create_slot = false, enabled = false, slot_name = NONE); DROP SUBSCRIPTION s"
+        )
+        assert "WARNING" not in run("psql", "-X", new, input=subscribe, stderr=subprocess.STDOUT)
+        output = run("psql", "-X", node.url(), input=subscribe, stderr=subprocess.STDOUT)
+        assert 'publisher has ICU_LOCALE "sv-SE", and this database has LC_COLLATE "C"' in output
+
+        run("psql", postgres.url(), "-c", "DROP DATABASE shop WITH (FORCE)")
+        copy(node, postgres)
+        assert names(old) == SWEDISH
