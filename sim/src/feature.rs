@@ -91,7 +91,7 @@ features! {
         Feed "feed" 10 [] "subscribers of logical replication that crash";
         Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
         Outbox "outbox" 5 [] "rows with transaction IDs, compared with pg_current_snapshot()";
-        Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
+        Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced, and scheduled jobs";
         Loads "loads" 5 [] "a table that is truncated and loaded again while it is read";
         Revocations "revocations" 7 [] "roles, privileges and definitions that are taken away";
         HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";

@@ -9,6 +9,7 @@
 //! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`outbox`]: clients that compare rows with the snapshots of transaction IDs.
 //! - [`expiry`]: clients that renew rows while they expire.
+//! - [`jobs`]: scheduled jobs, which must run once for each occasion.
 //! - [`loads`]: clients that read a table while it is loaded again.
 //! - [`revocations`]: clients that try to use what another one has taken away.
 //! - [`hot_spots`]: clients whose load makes buckets move.
@@ -25,6 +26,7 @@ pub mod greedy;
 pub mod history;
 pub mod hot_spots;
 pub mod intruder;
+pub mod jobs;
 pub mod loads;
 pub mod locks;
 pub mod multi_statement;

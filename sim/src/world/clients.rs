@@ -8,8 +8,8 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, loads,
-    locks, outbox, program, revocations, shared,
+    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, jobs,
+    loads, locks, outbox, program, revocations, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -40,6 +40,7 @@ impl World<'_> {
             .chain(locks::installer(plan, rng()))
             .chain(outbox::installer(plan, rng()))
             .chain(expiry::installer(plan, rng()))
+            .chain(jobs::installer(plan, rng()))
             .chain(hot_spots::installer(plan, rng()))
             .chain(loads::installer(plan, rng()))
             .chain(revocations::installer(plan, rng()))
@@ -60,6 +61,7 @@ impl World<'_> {
         all.extend(loads::clients(plan, &root.fork("loads")));
         all.extend(revocations::clients(plan, &root.fork("revocations")));
         all.extend(expiry::clients(plan, &root.fork("expiry")));
+        all.extend(jobs::client(plan, root.fork("jobs")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             let rng = root.fork(&format!("script/{}", spec.plugin));
             all.extend(scripts::workload(plan, spec, &rng));
