@@ -1,0 +1,149 @@
+//! Tests of scheduled jobs that need a fault or a calendar. `scripts/cron.txt` has the rest.
+
+use basalt_types::datetime::zone::TimeZone;
+use basalt_types::extension::cron::Schedule;
+use basalt_types::{Datum, SqlType, text_format};
+
+use super::clocks::DAY_US;
+use super::controls::ask;
+use super::world::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+const SCHEMA: &str = "create extension pg_cron; create table tick (at timestamptz default now())";
+const EVERY_SECOND: &str =
+    "select cron.schedule('tick', '1 second', 'insert into tick default values')";
+const HAS_TICKS: &str = "select '<' || (count(*) > 0) || '>' from tick";
+
+fn start_job(world: &mut World, at: usize, schedule: &str) {
+    world.connect(at, A);
+    world.expect(at, A, &[(SCHEMA, "CREATE TABLE"), (schedule, "SELECT 1")]);
+}
+
+fn has_alert(world: &mut World, text: &str) -> bool {
+    ask(world, Body::Status { request: 1 }).unwrap().contains(text)
+}
+
+/// Asserts that no job runs until `resume` has been executed.
+fn assert_paused_until(world: &mut World, resume: &str) {
+    world.expect(0, A, &[("delete from tick", "DELETE")]);
+    world.run(Duration::from_secs(3));
+    world.expect(0, A, &[(HAS_TICKS, "<false>"), (resume, "ALTER")]);
+    world.run(Duration::from_secs(2));
+    world.expect(0, A, &[(HAS_TICKS, "<true>")]);
+}
+
+#[test]
+fn each_occasion_runs_once_across_a_failover() {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId(1))[0];
+    let other = (leader + 1) % 3;
+    start_job(
+        &mut world,
+        other,
+        "select cron.schedule('* * * * *', 'insert into tick default values')",
+    );
+    let position = "select handled_until from cron.job_progress";
+    // The leader fails just before an occasion, which the next one must catch up on.
+    let wait =
+        format!("select pg_sleep_until(date_trunc('minute', ({position})) + interval '119.9 s')");
+    world.query(other, A, &wait);
+    while !world.received(other, A, "SELECT 1") {
+        world.run(Duration::from_millis(20));
+    }
+    world.kill(leader);
+    world.run(Duration::from_secs(70));
+    let ticks =
+        "select format('<%s %s>', count(*), count(distinct date_trunc('minute', at))) from tick";
+    let runs = "select '<' || string_agg(status, ' ') || '>' from cron.job_run_details";
+    world.expect(other, A, &[(ticks, "<3 3>"), (runs, "<succeeded succeeded succeeded>")]);
+}
+
+#[test]
+fn run_survives_a_change_of_the_leader_but_not_the_loss_of_its_instance() {
+    let mut world = three_instances();
+    let first = world.leaders(GroupId(1))[0];
+    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+    start_job(&mut world, third, "select cron.schedule('1 second', 'select pg_sleep(1000)')");
+    world.run(Duration::from_secs(1));
+    world.transfer_leadership(GroupId(1), second);
+    world.run(Duration::from_secs(3));
+    let runs =
+        "select '<' || string_agg(status, ' ' order by runid) || '>' from cron.job_run_details";
+    world.expect(third, A, &[(runs, "<running>")]);
+    world.kill(first);
+    world.run(Duration::from_secs(12));
+    let message = "select return_message from cron.job_run_details";
+    world.expect(third, A, &[(runs, "<failed running>"), (message, "has stopped")]);
+}
+
+#[test]
+fn failing_job_is_reported_until_it_succeeds() {
+    let mut world = replica_sets(2);
+    start_job(&mut world, 0, "select cron.schedule('tick', '1 second', 'select 1 / 0')");
+    let alert = "job 1 of database basalt is failing";
+    world.run(Duration::from_secs(2));
+    assert!(has_alert(&mut world, alert));
+    world.expect(0, A, &[(EVERY_SECOND, "SELECT 1")]);
+    world.run(Duration::from_secs(2));
+    assert!(!has_alert(&mut world, alert));
+}
+
+#[test]
+fn clone_runs_no_jobs_until_the_operator_resumes_them() {
+    let mut world = replica_sets(1);
+    start_job(&mut world, 0, EVERY_SECOND);
+    world.kill(0);
+    let disk = &mut world.nodes[0].disk;
+    basalt_core::offline::detach(|operation| disk.run(operation).unwrap(), "staging").unwrap();
+    world.start(0);
+    world.run(Duration::from_secs(5));
+    world.connect(0, A);
+    assert!(has_alert(&mut world, "job scheduling is paused because the cluster is a clone"));
+    assert_paused_until(&mut world, "alter system reset cron.launch_active_jobs");
+}
+
+#[test]
+fn jump_of_the_clock_pauses_jobs() {
+    let mut world = replica_sets(1);
+    start_job(&mut world, 0, EVERY_SECOND);
+    for offset_us in [365 * DAY_US, 0] {
+        world.nodes[0].clock_offset_us = offset_us;
+        world.run(Duration::from_secs(5));
+        assert!(has_alert(
+            &mut world,
+            "job scheduling is paused because the cluster's time has jumped"
+        ));
+    }
+    world.expect(0, A, &[("select '<' || count(*) || '>' from tick where at > now()", "<0>")]);
+    assert_paused_until(&mut world, "alter system reset cron.launch_active_jobs");
+}
+
+#[test]
+fn schedule_selects_the_occasions_of_cron() {
+    let time = |text: &str| match text_format::parse(SqlType::TimestampTz, -1, text) {
+        Ok(Datum::Timestamp(micros)) => micros,
+        other => panic!("{other:?}"),
+    };
+    // This is a Friday.
+    let (after, until) = (time("2024-01-01 00:00Z"), time("2024-03-15 12:34:56Z"));
+    for (schedule, zone, last) in [
+        ("* * * * *", "UTC", Some("2024-03-15 12:34")),
+        ("10 seconds", "UTC", Some("2024-03-15 12:34:50")),
+        ("*/15 9-11 * * *", "UTC", Some("2024-03-15 11:45")),
+        ("5-20/10,50 * * * *", "UTC", Some("2024-03-15 12:15")),
+        ("0 12 $ * *", "UTC", Some("2024-02-29 12:00")),
+        ("0 0 * * 7", "UTC", Some("2024-03-10 00:00")),
+        ("0 0 * FEB sat-sun", "UTC", Some("2024-02-25 00:00")),
+        ("0 0 13 * mon", "UTC", Some("2024-03-13 00:00")),
+        ("0 0 */2 * tue", "UTC", Some("2024-03-05 00:00")),
+        ("@monthly", "Asia/Kolkata", Some("2024-02-29 18:30")),
+        ("0 7 * * *", "America/New_York", Some("2024-03-15 11:00")),
+        ("0 0 30 2 *", "UTC", None),
+        ("@yearly", "UTC", None),
+    ] {
+        let zone = TimeZone::from_name(zone).unwrap();
+        let found = Schedule::parse(schedule).unwrap().last_occasion(after, until, &zone);
+        assert_eq!(found, last.map(time), "{schedule}");
+    }
+}
