@@ -45,12 +45,14 @@ add_completions() { # shell, path in the archive
   "$basalt" completions "$1" > "$stage/script"
   add "$stage/script" "$2"
 }
-add "$deploy/basalt.service" lib/systemd/system/basalt.service
+for file in "$deploy"/*.{service,timer}; do
+  add "$file" "lib/systemd/system/${file##*/}"
+done
 add "$deploy/basalt.sysusers" lib/sysusers.d/basalt.conf
 add_completions bash share/bash-completion/completions/basalt
 add_completions zsh share/zsh/site-functions/_basalt
 add_completions fish share/fish/vendor_completions.d/basalt.fish
-for file in "$deploy"/basalt.{yaml,logrotate} "$root"/{README.md,CHANGELOG.md,LICENSE}; do
+for file in "$deploy"/{basalt.yaml,basalt.logrotate,backup.env} "$root"/{README.md,CHANGELOG.md,LICENSE}; do
   add "$file" "share/doc/basalt/${file##*/}"
 done
 cp -R --no-preserve=mode "$root/docs" "$deploy/monitoring" "$prefix/share/doc/basalt/"

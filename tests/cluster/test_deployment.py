@@ -11,6 +11,7 @@ import threading
 
 import pytest
 
+from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT, server_binary
 
 DEPLOY = ROOT / "server/deploy"
@@ -153,3 +154,33 @@ def test_systemd_accepts_the_unit(prefix, tmp_path):
     (tmp_path / "basalt.service").write_text(unit)
     # An unknown key is only a warning.
     assert "basalt.service" not in run("systemd-analyze", "verify", tmp_path / "basalt.service")
+
+
+@pytest.mark.needs("systemd-analyze")
+def test_systemd_accepts_the_backup_units(prefix, tmp_path):
+    for unit in (prefix / "lib/systemd/system").glob("basalt-backup*"):
+        (tmp_path / unit.name).write_text(unit.read_text().replace("/usr/local", str(prefix)))
+    units = sorted(tmp_path.iterdir())
+    assert len(units) == 4 and "basalt-backup" not in run("systemd-analyze", "verify", *units)
+
+
+def test_backup_units_back_up_verify_and_prune(tmp_path):
+    def start(unit, **settings):
+        """Runs the commands of a unit, whose variables expand as in a shell."""
+        commands = re.findall(r"^ExecStart=(.*)", (DEPLOY / unit).read_text(), re.M)
+        lines = [f". {DEPLOY}/backup.env", *(f"{k}={v}" for k, v in settings.items()), *commands]
+        script = "\n".join(lines).replace("/usr/local/bin/basalt", str(server_binary()))
+        run("sh", "-ec", script.replace("/var/lib/basalt-backup", str(tmp_path)))
+
+    with Cluster(1) as source, Cluster(1) as target:
+        node, location = source.nodes[0], tmp_path / "backups"
+        settings = {"CONNECT": node.directory / "admin.sock", "LOCATION": location, "KEEP": 2}
+        node.admin("CREATE TABLE t (n int);")
+        for number, kind in enumerate(["", "-full", "-full", ""]):
+            node.admin(f"INSERT INTO t VALUES ({number});")
+            start(f"basalt-backup{kind}.service", **settings)
+        assert len(list(location.iterdir())) == 2, run(node.binary, "backup", "list", "--from", location)
+        socket = target.nodes[0].directory / "admin.sock"
+        run(node.binary, "restore", "--connect", socket, "--from", location, "--database", "basalt", "--as", "copy")
+        count = run(node.binary, "admin", socket, "--csv", "-c", r"\c copy", "-c", "SELECT count(*) FROM t")
+        assert count.split()[-1] == "4"
