@@ -96,6 +96,13 @@ jobs:
         with:
           fetch-depth: 0
       - run: bash .ci/nightly
+      - name: Compare the subscriber with that of PostgreSQL 18
+        if: ${{ !cancelled() }}
+        run: |
+          /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
+          apt-get install -qq -y --no-install-recommends postgresql-18
+          PATH=/usr/lib/postgresql/18/bin:$PATH BASALT=$PWD/target/debug/basalt \
+              SUBSCRIPTION_SEEDS=100 tests/pytest --require=all tests/cluster/test_subscription_*.py
 
   deployment:
     runs-on: ubuntu-24.04
