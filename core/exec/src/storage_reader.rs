@@ -81,6 +81,18 @@ pub trait Reader {
     /// Returns the encoded row with this primary key, or `None` if there is none.
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>>;
 
+    /// Like [`Reader::get`], but may return the result of `copy` for the row instead of a whole
+    /// copy.
+    fn get_with(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        _copy: &dyn Fn(&[u8]) -> Bytes,
+    ) -> SqlResult<Option<Bytes>> {
+        self.get(table, bucket, key)
+    }
+
     /// Returns whether a row with this primary key exists. The transaction depends only on the
     /// row's existence, so concurrent updates of it need not conflict.
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {

@@ -345,7 +345,7 @@ impl<'a> StoreReader<'a> {
         table: &TableDef,
         (bucket, key): (BucketId, &[u8]),
         stored: impl FnOnce() -> Option<VisibleVersion<'a>>,
-        copy: fn(&[u8]) -> Bytes,
+        copy: impl Fn(&[u8]) -> Bytes,
     ) -> SqlResult<Option<Bytes>> {
         load.record_lookup(table, bucket);
         if let Some(own) = &self.overlay
@@ -509,11 +509,23 @@ impl Reader for StoreReader<'_> {
     }
 
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
+        self.get_with(table, bucket, key, &Bytes::copy_from_slice)
+    }
+
+    #[inline]
+    fn get_with(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        copy: &dyn Fn(&[u8]) -> Bytes,
+    ) -> SqlResult<Option<Bytes>> {
         let shard = self.owner_of(table, bucket)?;
         if let Some(own) = &self.overlay {
             own.reads.borrow_mut().add_key(table.id, bucket, key, self.columns_of(table.id));
         }
-        self.look_up(shard, table, bucket, key)
+        let stored = || shard.store.get(table.id, bucket, key, self.snapshot_ts);
+        self.look_up_with(shard, table, (bucket, key), stored, copy)
     }
 
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {

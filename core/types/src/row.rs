@@ -27,6 +27,7 @@
 //! row's other columns, so that a new index needs no rewrite of its table.
 
 pub mod assembler;
+pub mod narrow;
 pub mod splice;
 
 use std::ops::Range;

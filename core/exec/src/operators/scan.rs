@@ -19,6 +19,7 @@ use basalt_plan::logical::{Series, SortKey};
 use basalt_plan::physical::{Access, Buckets, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
 use basalt_types::inverted::{InvertedColumn, OperatorClass, TermSearch};
+use basalt_types::row::narrow::LARGE_VALUE_BYTES;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 use bytes::Bytes;
@@ -311,13 +312,21 @@ impl<'p> TableScanExec<'p> {
         if !self.fetch(&mut found, context)? {
             return Ok(ScanStep::End);
         }
-        let rows = found.rows();
+        let mut rows = found.rows();
+        let mut bytes: usize = rows.iter().map(|row| row.len()).sum();
+        if bytes > rows.len() * LARGE_VALUE_BYTES
+            && let Some(narrowed) = narrow_rows(self.plan, &rows)
+        {
+            drop(rows);
+            found = narrowed;
+            rows = found.rows();
+            bytes = rows.iter().map(|row| row.len()).sum();
+        }
         self.batch_rows = rows.len();
         if let Some(last) = rows.last().filter(|_| self.has_markers) {
             let values = RowRef::new(&self.plan.layout, last)?.project(&self.plan.columns)?;
             self.marker.insert(values).push(Datum::Null);
         }
-        let bytes = rows.iter().map(|row| row.len()).sum();
         context.slice.charge_bytes(bytes);
         if self.parses_documents {
             context.slice.charge_rows(bytes / DOCUMENT_BYTES_PER_ROW);
@@ -583,7 +592,10 @@ impl<'p> TableScanExec<'p> {
                     let (bucket, key) = &keys[*at];
                     let row = match self.plan.claim_mode.is_some() {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
-                        false => context.reader.get(table, *bucket, key)?,
+                        false if self.global.is_some() => {
+                            context.reader.get(table, *bucket, key)?
+                        }
+                        false => get_used_columns(self.plan, *bucket, key, context)?,
                     };
                     if let Some(row) = row {
                         found.add_shared(&row);
@@ -748,6 +760,40 @@ impl Operator for TableScanExec<'_> {
         self.to_skip = if is_skipped { count } else { 0 };
         Ok(is_skipped)
     }
+}
+
+/// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
+/// if it has none.
+#[inline]
+fn narrow_row(plan: &TableScan, row: &[u8]) -> Option<Vec<u8>> {
+    if row.len() <= LARGE_VALUE_BYTES {
+        return None;
+    }
+    let used = plan.columns_used();
+    RowRef::new(&plan.layout, row).ok()?.without_unused_values(|column| used.contains(column))
+}
+
+/// Returns [narrowed](narrow_row) copies of `rows`, or `None` if that would not halve their size.
+fn narrow_rows<'s>(plan: &TableScan, rows: &[&[u8]]) -> Option<ScannedRows<'s>> {
+    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, row)).collect();
+    let copies = narrowed.iter().zip(rows).map(|(copy, row)| copy.as_deref().unwrap_or(row));
+    let whole_bytes: usize = rows.iter().map(|row| row.len()).sum();
+    let is_worthwhile = 2 * copies.clone().map(<[u8]>::len).sum::<usize>() <= whole_bytes;
+    is_worthwhile.then(|| RowCopies::of(copies).into())
+}
+
+/// Returns the row of the table of `plan` with the primary key `key`. Only the columns that `plan`
+/// uses can be read from it.
+#[inline]
+pub fn get_used_columns(
+    plan: &TableScan,
+    bucket: BucketId,
+    key: &[u8],
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<Bytes>> {
+    let copy =
+        |row: &[u8]| narrow_row(plan, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from);
+    context.reader.get_with(&plan.table, bucket, key, &copy)
 }
 
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the

@@ -100,6 +100,12 @@ impl<'s> ScannedRows<'s> {
     }
 }
 
+impl From<RowCopies> for ScannedRows<'_> {
+    fn from(copies: RowCopies) -> Self {
+        ScannedRows { stored: Vec::new(), copies }
+    }
+}
+
 impl<'s> ScanSink<'s> for ScannedRows<'s> {
     fn add(&mut self, row: &'s [u8]) {
         match self.copies.len() {

@@ -8,6 +8,7 @@ use basalt_consensus::raft::{Entry, ProposeError};
 use basalt_runtime::Now;
 use basalt_storage::version::VersionRef;
 use basalt_types::RowWrite;
+use basalt_types::row::narrow::LARGE_VALUE_BYTES;
 use bytes::Bytes;
 
 use super::ShardReplica;
@@ -15,9 +16,6 @@ use crate::txn::ShardEntry;
 use crate::txn::entry::PATCHES_SINCE;
 use crate::txn::row_patch::RowPatch;
 
-/// The size from which an unchanged value is omitted. PostgreSQL moves values of about this size
-/// out of their rows.
-const VALUE_BYTES_MIN: usize = 2 << 10;
 /// The number of omitted bytes whose replay takes about as long as that of one logged byte.
 const OMITTED_PER_LOGGED_BYTE: u64 = 16;
 
@@ -63,7 +61,7 @@ impl ShardReplica {
     #[inline]
     pub(super) fn patch(&self, writes: &[RowWrite]) -> Option<PatchedWrites> {
         let is_eager = basalt_runtime::buggify!("shard: small values are omitted from the log");
-        let bytes_min = if is_eager { 4 } else { VALUE_BYTES_MIN };
+        let bytes_min = if is_eager { 4 } else { LARGE_VALUE_BYTES };
         let is_large = |row: &Bytes| row.len() > bytes_min;
         let has_large_row = writes.iter().any(|write| write.row.as_ref().is_some_and(is_large));
         if has_large_row { self.omit_values(writes, bytes_min) } else { None }

@@ -185,6 +185,16 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.read(|reader| reader.get(table, bucket, key))
     }
 
+    fn get_with(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        copy: &dyn Fn(&[u8]) -> Bytes,
+    ) -> SqlResult<Option<Bytes>> {
+        self.read(|reader| reader.get_with(table, bucket, key, copy))
+    }
+
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         self.read(|reader| reader.has_row(table, bucket, key))
     }
