@@ -3,8 +3,8 @@
 //!
 //! Such a statement needs no operators and no write set, unless it removes a secondary unique key
 //! or a referenced key. Its row passes through the same [rules](RowRules), [unique keys](UniqueKey)
-//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that no constraint
-//! other than `NOT NULL` restricts copies the unchanged columns in their stored encoding.
+//! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that changes no
+//! generated or referencing column copies the unchanged columns in their stored encoding.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
@@ -14,7 +14,8 @@ use basalt_plan::logical::OwnChanges;
 use basalt_plan::physical::{LockPhase, PointPlan, TableScan, is_literal_key};
 use basalt_plan::procedural::{RowChange, Step};
 use basalt_plan::{
-    Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
+    Arbiter, OnConflict, Physical, Plan, Prepared, RowCheckStep, RowLock, RowLocking, Update,
+    WaitPolicy,
 };
 use basalt_types::row::assembler::RowAssembler;
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -70,14 +71,17 @@ impl<'p> Lookup<'p> {
         source.as_lookup().map(|(scan, key)| Lookup { scan, key })
     }
 
-    /// Returns the stored row if it exists and passes the filter.
+    /// Returns the stored row if it exists and passes the filter. Only the columns that the scan
+    /// uses can be read from it.
     #[inline(always)]
     fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Bytes)>> {
         let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
             return Ok(None);
         };
-        let Some(stored) = context.reader.get(table, bucket, &key)? else { return Ok(None) };
+        let Some(stored) = scan::get_used_columns(self.scan, bucket, &key, context)? else {
+            return Ok(None);
+        };
         if let Some(filter) = filter
             && !filter.eval_condition(&RowRef::new(layout, &stored)?, &context.eval)?
         {
@@ -471,7 +475,9 @@ impl<'p> PointStatement<'p> {
             [(column, value)] => &mut [(usize::from(*column), value.eval(&old, &context.eval)?)],
             assignments => &mut eval_assignments(assignments, &old, &context.eval)?,
         };
-        if let Some(write) = self.encode_update(location, old, values, context)? {
+        if let Some(write) = self.encode_update(location, old, values, context)?
+            && self.passes_checks(&write, context)?
+        {
             if let (Some(_), Some(new)) = (self.returning, &write.row) {
                 let new = RowRef::new(rules.layout, new)?;
                 self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
@@ -503,7 +509,9 @@ impl<'p> PointStatement<'p> {
         let assigned = |column: usize| values.iter().rfind(|(at, _)| *at == column);
         let keys = self.foreign_keys.map_or(&[][..], |plan| &plan.keys);
         let mut referencing = keys.iter().flat_map(|key| &key.columns);
-        if !self.rules.checks.is_empty()
+        let needs_values =
+            |check: &RowCheckStep| check.generates.is_some() || check.condition.is_volatile();
+        if self.rules.checks.iter().any(needs_values)
             || referencing.any(|column| assigned(usize::from(*column)).is_some())
         {
             return Ok(None);
@@ -522,6 +530,20 @@ impl<'p> PointStatement<'p> {
             return Ok(None);
         }
         self.encode(location, context, |out| row.encode(self.rules.layout, out)).map(Some)
+    }
+
+    /// Returns whether the encoded row of `write` satisfies all constraints, none of which may
+    /// generate a column. A violation is left to the decoded row, whose values its error shows.
+    #[inline]
+    fn passes_checks(&self, write: &RowWrite, context: &ExecContext<'_>) -> SqlResult<bool> {
+        for check in self.rules.checks {
+            let row = write.row.as_deref().expect("an update writes a row");
+            let row = RowRef::new(self.rules.layout, row)?;
+            if check.condition.eval(&row, &context.eval)? == Datum::Bool(false) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Reports that `error`, if it depends on the data, is final only once the row of `write` could

@@ -11,16 +11,46 @@ use basalt_plan::{Logical, RowCheckStep};
 use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::trigger::TriggerTiming;
 
 use super::DmlKind;
 use super::returning::{ReturnedRow, shifted};
 use crate::bind::statement::BoundUpdate;
 use crate::bind::{Binder, ExprBinder};
 
-/// Returns the indexes of a table's generated columns, which every update recomputes.
+/// Returns the indexes of a table's generated columns, which an update may recompute.
 pub(in crate::bind) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
     let columns = table.columns.iter().enumerate();
     columns.filter(|(_, column)| column.generated.is_some()).map(|(at, _)| at as ColumnIndex)
+}
+
+/// Removes the steps from `checks` that compute a generated column or an index expression from
+/// columns for which `is_assigned` is false. The row keeps its value, as in PostgreSQL.
+fn skip_unchanged_expressions(
+    table: &TableDef,
+    checks: &mut Vec<RowCheckStep>,
+    is_assigned: impl Fn(ColumnIndex) -> bool,
+) {
+    // A trigger can change any column, and rows can lack the expression of an invalid index.
+    let mut triggers = table.constraints.triggers.iter();
+    if table.is_partitioned()
+        || triggers.any(|def| def.is_per_row && def.timing == TriggerTiming::Before)
+        || table.indexes.iter().any(|index| index.is_invalid)
+    {
+        return;
+    }
+    let mut computed = Vec::new();
+    checks.retain(|RowCheckStep { generates, condition, .. }| {
+        let Some(column) = *generates else { return true };
+        let mut inputs = condition.columns().map(|at| at as ColumnIndex);
+        let may_change = table.columns[usize::from(column)].is_row_version()
+            || !condition.reads_columns()
+            || inputs.any(|input| is_assigned(input) || computed.contains(&input));
+        if may_change {
+            computed.push(column);
+        }
+        may_change
+    });
 }
 
 impl Binder<'_> {
@@ -68,7 +98,8 @@ impl Binder<'_> {
         policies.extend(self.view_checks(&target)?);
         self.require_view_definition(&target)?;
         let is_assigned = |at| assignments.iter().any(|(column, _)| *column == at);
-        let checks = RowCheckStep::for_new_values(&table, is_assigned)?;
+        let mut checks = RowCheckStep::for_new_values(&table, is_assigned)?;
+        skip_unchanged_expressions(&table, &mut checks, is_assigned);
         let checks = RowCheckStep::for_dropped_columns(&table).chain(checks).collect();
         let assigned = assignments.iter().map(|(column, _)| *column);
         let assigned = assigned.chain(generated_columns(&table)).collect();
