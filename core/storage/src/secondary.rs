@@ -11,26 +11,36 @@
 //!   reader at 20: 1·7 → version 10 has a=1: a hit;   2·7 → version 10 has a=1: skipped
 //! ```
 //!
-//! An inverted index has one such entry for each term of a row, in [`PostingLists`].
+//! An inverted index has one such entry for each term of a row, in [`PostingLists`]. The versions of
+//! a row that have the same large document count as one there, so that an update of another column
+//! need not find its terms again.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use basalt_base::BucketId;
 use basalt_types::inverted::InvertedColumn;
+use basalt_types::row::narrow::LARGE_VALUE_BYTES;
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 use itertools::Either;
+use sha2::{Digest, Sha256};
 
 use super::version::VersionRef;
 use crate::btree::entry_leaf::IndexEntry;
 use crate::index_tree::IndexTree;
 use crate::inline_key::Key;
+use crate::ordered_map::map_entry_bytes;
 use crate::posting_lists::{Posting, PostingLists};
 
 /// The expected size in bytes of the indexed values of a row.
 const VALUE_BYTES: usize = 16;
 /// The size in bytes up to which an index keeps its scratch space, which is not accounted for.
 const BUFFER_BYTES_MAX: usize = 256;
+
+/// The hash of a primary key and of the large values that an inverted index covers in its row. It
+/// is cryptographic, because a collision would corrupt the index.
+pub(crate) type DocumentDigest = [u8; 32];
 
 /// The position, type and sort order of an indexed column.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +60,9 @@ pub struct SecondaryIndex {
     inverted: Vec<(ColumnIndex, InvertedColumn)>,
     /// The entries of an inverted index, which does not use `entries`.
     postings: PostingLists,
+    /// The number of row versions that have each large document. All of them together hold one
+    /// reference to each of its `postings`.
+    documents: BTreeMap<DocumentDigest, u32>,
     /// Scratch space for the key of one entry.
     key_buffer: Vec<u8>,
 }
@@ -69,6 +82,7 @@ impl SecondaryIndex {
             entries: IndexTree::default(),
             inverted: def.inverted_columns(table),
             postings: PostingLists::default(),
+            documents: BTreeMap::new(),
             key_buffer: Vec::new(),
         }
     }
@@ -101,7 +115,82 @@ impl SecondaryIndex {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.entries.bytes() + self.postings.bytes()
+        self.entries.bytes() + self.postings.bytes() + self.document_bytes()
+    }
+
+    fn document_bytes(&self) -> u64 {
+        self.documents.len() as u64 * map_entry_bytes::<DocumentDigest>()
+    }
+
+    /// Returns the digest of the document of `row`, or `None` unless this is an inverted index and
+    /// the row stores large values for it.
+    #[inline]
+    pub(crate) fn digest_of(
+        &self,
+        layout: &RowLayout,
+        row: &[u8],
+        primary_key: &[u8],
+    ) -> Option<DocumentDigest> {
+        if row.len() < LARGE_VALUE_BYTES || self.def.is_tree() || self.excludes(layout, row) {
+            return None;
+        }
+        let row = RowRef::new(layout, row).ok()?;
+        let values = self.inverted.iter().map(|(at, _)| row.raw(usize::from(*at)).ok());
+        let values: Vec<Option<&[u8]>> = values.collect::<Option<_>>()?;
+        if values.iter().flatten().map(|value| value.len()).sum::<usize>() < LARGE_VALUE_BYTES {
+            return None;
+        }
+        let mut hash = Sha256::new();
+        for value in values.into_iter().chain([Some(primary_key)]) {
+            hash.update(value.map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
+            hash.update(value.unwrap_or_default());
+        }
+        Some(hash.finalize().into())
+    }
+
+    /// Adds the references of a new version of the row with this `primary_key` in `bucket`, and
+    /// returns their number.
+    #[inline]
+    pub fn add_row(
+        &mut self,
+        layout: &RowLayout,
+        row: &[u8],
+        bucket: BucketId,
+        primary_key: &[u8],
+    ) -> usize {
+        if let Some(digest) = self.digest_of(layout, row, primary_key) {
+            let versions = self.documents.entry(digest).or_default();
+            *versions += 1;
+            if *versions > 1 {
+                return 0;
+            }
+        }
+        let mut added = 0;
+        self.for_each_key(layout, row, primary_key, |index, key| {
+            index.add(key, bucket, primary_key);
+            added += 1;
+        });
+        added
+    }
+
+    /// Drops the references that [`SecondaryIndex::add_row`] has added for a version.
+    #[inline]
+    pub fn remove_row(&mut self, layout: &RowLayout, row: &[u8], primary_key: &[u8]) {
+        if let Some(digest) = self.digest_of(layout, row, primary_key)
+            && let Entry::Occupied(mut versions) = self.documents.entry(digest)
+        {
+            *versions.get_mut() -= 1;
+            if *versions.get() > 0 {
+                return;
+            }
+            versions.remove();
+        }
+        self.for_each_key(layout, row, primary_key, SecondaryIndex::remove);
+    }
+
+    /// Returns the number of versions that have each large document, for verification.
+    pub(crate) fn documents(&self) -> &BTreeMap<DocumentDigest, u32> {
+        &self.documents
     }
 
     /// Returns whether the index is partial and `row` does not satisfy its predicate.
@@ -139,7 +228,7 @@ impl SecondaryIndex {
     /// Calls `change` with this index and each of the [keys](SecondaryIndex::keys_of) of a row. For
     /// a tree, this allocates no memory.
     #[inline]
-    pub fn for_each_key(
+    fn for_each_key(
         &mut self,
         layout: &RowLayout,
         row: &[u8],
@@ -214,13 +303,7 @@ impl SecondaryIndex {
         primary_key: &[u8],
         row: &[u8],
     ) -> usize {
-        if self.def.is_tree() {
-            return 0;
-        }
-        let keys = self.keys_of(layout, row, primary_key);
-        let count = keys.len();
-        keys.for_each(|key| self.postings.add(&key, bucket));
-        count
+        if self.def.is_tree() { 0 } else { self.add_row(layout, row, bucket, primary_key) }
     }
 
     /// Adds the entry of `row` to a tree, but defers that to [`SecondaryIndex::fill_loaded`], which
@@ -278,7 +361,7 @@ impl SecondaryIndex {
 
     /// Increments the reference count of the index entry `key` for a new row version, creating the
     /// entry if necessary. `bucket` and `primary_key` locate the row.
-    pub fn add(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
+    fn add(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
         if !self.def.is_tree() {
             return self.postings.add(key, bucket);
         }
@@ -287,7 +370,7 @@ impl SecondaryIndex {
 
     /// Drops a removed row version's reference to the entry `key`, and the entry with its last
     /// reference.
-    pub fn remove(&mut self, key: &[u8]) {
+    fn remove(&mut self, key: &[u8]) {
         if !self.def.is_tree() {
             return self.postings.remove(key);
         }
@@ -296,12 +379,16 @@ impl SecondaryIndex {
 
     /// Frees up to `budget` entries of a dropped index and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
-        let swept = self.postings.sweep(budget);
+        let mut swept = 0;
+        while swept < budget && self.documents.pop_last().is_some() {
+            swept += 1;
+        }
+        swept += self.postings.sweep(budget - swept);
         swept + self.entries.sweep(budget.saturating_sub(swept))
     }
 
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
-        self.entries.recount_bytes() + self.postings.recount_bytes()
+        self.entries.recount_bytes() + self.postings.recount_bytes() + self.document_bytes()
     }
 }

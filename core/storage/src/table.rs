@@ -518,9 +518,7 @@ impl Table {
                     index.queue_row(&self.layout, row, bucket, key.as_slice(), &mut buffer);
                     continue;
                 }
-                let index_keys = index.keys_of(&self.layout, row, key.as_slice());
-                filled += index_keys.len() / 2;
-                index_keys.for_each(|index_key| index.add(&index_key, bucket, key.as_slice()));
+                filled += index.add_row(&self.layout, row, bucket, key.as_slice()) / 2;
             }
             filled += 1;
             last = Some((bucket, key));
@@ -903,9 +901,7 @@ impl Table {
         let Some(row) = version.row else { return };
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
         for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-            index.for_each_key(&self.layout, row, key, |index, index_key| {
-                index.add(index_key, bucket, key);
-            });
+            index.add_row(&self.layout, row, bucket, key);
         }
     }
 
@@ -974,7 +970,7 @@ impl Table {
 /// Drops the reference that a version of the row with the primary key `key` has in `index`.
 fn unindex_row(index: &mut SecondaryIndex, layout: &RowLayout, row: &[u8], key: &[u8]) {
     if !basalt_runtime::canary!(KeepIndexEntry) {
-        index.for_each_key(layout, row, key, SecondaryIndex::remove);
+        index.remove_row(layout, row, key);
     }
 }
 

@@ -122,6 +122,7 @@ impl Store {
     fn check_index(&self, table: &Table, index: &SecondaryIndex) -> Result<(), String> {
         let building = table.backfill().filter(|b| std::ptr::eq(b.index(), index));
         let mut expected: BTreeMap<Vec<u8>, (BucketId, u32)> = BTreeMap::new();
+        let mut documents = BTreeMap::<_, u32>::new();
         let attached = table.buckets().map(|(bucket, tree)| (bucket, tree, None));
         let detached = self.dropped_bucket_rows(table.def().id);
         let detached = detached.map(|rows| (rows.bucket, &*rows.tree, Some(&rows.indexes)));
@@ -140,6 +141,13 @@ impl Store {
                     if index.excludes(table.layout(), row) {
                         continue;
                     }
+                    if let Some(digest) = index.digest_of(table.layout(), row, key) {
+                        let versions = documents.entry(digest).or_insert(0);
+                        *versions += 1;
+                        if *versions > 1 {
+                            continue;
+                        }
+                    }
                     let index_keys = index.keys_of(table.layout(), row, key);
                     if index.def().is_tree() && index_keys.len() == 0 {
                         return Err(format!("row {key:02x?} is corrupt"));
@@ -147,6 +155,9 @@ impl Store {
                     index_keys.for_each(|key| expected.entry(key).or_insert((bucket, 0)).1 += 1);
                 }
             }
+        }
+        if documents != *index.documents() {
+            return Err("the counts of large documents do not match the rows".into());
         }
         for (key, entry) in index.all_entries() {
             let found = expected.remove(key.as_slice());

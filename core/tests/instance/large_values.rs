@@ -91,3 +91,84 @@ fn recovery_and_the_change_feed_restore_omitted_values() {
     session.expect(INTACT, "20 intact, 21 views");
     session.expect(whole, "21 whole");
 }
+
+#[test]
+fn versions_with_the_same_document_share_its_terms() {
+    let mut session = Session::new();
+    session.examine(
+        "create table d (id int primary key, body jsonb, views int);
+        insert into d select g, jsonb_object_agg('k' || i, g), 0
+        from generate_series(1, 2) g, generate_series(1, 400) i group by g;
+        create index on d using gin (body)",
+    );
+    let references = |session: &Session| {
+        session.world.check_stores();
+        session.world.state(0, |state| {
+            let store = &state.replicas.shard.as_ref().unwrap().store;
+            let table = store.tables().find(|table| table.name == "d").unwrap();
+            let lists = store.posting_lists(table.id, table.indexes[0].id).unwrap();
+            lists.iter().map(|(_, posting)| posting.versions).sum::<u32>()
+        })
+    };
+    let (before, reader) = (references(&session), ConnId(1));
+    let matches = r#"select count(*) || ' found' from d where body @> '{"k7": 1}'"#;
+    session.world.connect(0, reader);
+    session.world.expect(0, reader, &[("begin", "BEGIN"), (matches, "1 found")]);
+    for _ in 0..3 {
+        session.examine("update d set views = views + 1");
+    }
+    assert_eq!(references(&session), before);
+    session.examine(r#"update d set body = body || '{"k7": 0}' where id = 1"#);
+    assert!(references(&session) > before);
+    session.expect(matches, "0 found");
+    session.world.expect(0, reader, &[(matches, "1 found"), ("rollback", "ROLLBACK")]);
+    session.examine("delete from d");
+    session.world.run(Duration::from_secs(2));
+    assert_eq!(references(&session), 0);
+}
+
+#[test]
+fn update_computes_only_the_expressions_whose_columns_it_assigns() {
+    let mut session = Session::new();
+    session.examine(
+        "create function noisy(a text) returns int immutable language plpgsql
+            as $$ begin raise notice 'computed'; return length(a); end $$;
+        create table d (id int primary key, a text, views int check (views < 3),
+            size int generated always as (noisy(a)) stored);
+        create index on d ((size + 1));
+        insert into d values (1, 'abc', 0)",
+    );
+    for sql in ["update d set views = 1 where id = 1", "update d set views = 2"] {
+        assert_eq!(session.run(sql), "UPDATE 1");
+    }
+    session.expect("update d set views = 3 where id = 1", "Failing row contains (1, abc, 3, 3)");
+    session.expect("update d set a = 'abcd'", "NOTICE computed");
+    session.expect("select 'size ' || size from d where size + 1 = 5", "size 4");
+    session.world.check_stores();
+}
+
+#[test]
+fn scan_copies_no_large_value_that_it_does_not_use() {
+    let mut session = Session::new();
+    session.examine(DOCUMENTS);
+    session.examine("update d set a = repeat(a, 40), title = 'title ' || id where id <= 3");
+    session.examine("create index on d ((length(b) + id))");
+    for (sql, expected) in [
+        ("select title || views from d where id = 2 and views = 0", "title 20"),
+        ("select string_agg(title, ',' order by id) from d where id in (1, 3)", "title 1,title 3"),
+        ("select right(b, 32) = md5('b2') as is_same from d where id = 2", "is_same\nt"),
+        ("select title from d where length(b) + id = 32003", "title 3"),
+        ("select max(title) || sum(length(b)) from d", "title 3640000"),
+    ] {
+        session.expect(sql, expected);
+    }
+    let layout = basalt_types::RowLayout::from_types([basalt_types::SqlType::Text; 3], 0);
+    let values = ["x".repeat(70_000), "kept".into(), "y".repeat(3_000)];
+    let mut bytes = Vec::new();
+    layout.encode(&values.map(basalt_types::Datum::text), &mut bytes).unwrap();
+    let row = basalt_types::RowRef::new(&layout, &bytes).unwrap();
+    let narrowed = row.without_unused_values(|column| column == 1).unwrap();
+    assert_eq!(narrowed.len(), bytes.len() - 73_000);
+    let narrowed = basalt_types::RowRef::new(&layout, &narrowed).unwrap();
+    assert_eq!(narrowed.raw(1).unwrap(), Some(&b"kept"[..]));
+}
