@@ -312,13 +312,14 @@ const BANNED_CALLS: [&[&str]; 6] = [
 
 /// The files of `core` that have thread-local state. That state outlives a simulated instance, so
 /// it must affect neither results nor the steps that a computation charges.
-const THREAD_LOCAL_STATE: [&str; 10] = [
+const THREAD_LOCAL_STATE: [&str; 11] = [
     // Probes, which the simulator or a test resets before use.
     "core/base/src/codec.rs",
     "core/base/src/format.rs",
     "core/runtime/src/probe.rs",
     // Interned definitions, whose construction charges no steps.
     "core/types/src/collation/mod.rs",
+    "core/types/src/collation/prefix.rs",
     "core/types/src/composite.rs",
     "core/types/src/interned.rs",
     // Each metered computation starts from zero steps.
