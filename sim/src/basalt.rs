@@ -401,6 +401,8 @@ fn limits(identity: &NodeConfig) -> Limits {
         statement_memory,
         spill_from: size(Limit::SpillBytes, statement_memory / 4 * 3),
         temporary: default.temporary,
+        // With small statements, some journals overflow.
+        replay_bytes: default.replay_bytes.min(statement_memory / 64),
         // As in the default configuration, two maximal statements fit at a time. Prepared
         // statements do not shrink with the limit, so they get an allowance.
         working_memory: size(Limit::WorkingBytes, statement_memory / 2 * 5 + (256 << 10)),
