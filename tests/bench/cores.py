@@ -170,14 +170,18 @@ def load(url, placement):
         db.execute("ANALYZE")
 
 
-def pgbench(url, workload, transactions=None, seconds=None):
-    """Runs about `transactions` in total, or for `seconds`, and returns their exact number."""
+def run_script(url, script, limit):
+    """Runs `script` until the option `limit` stops pgbench, and returns its report."""
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
-        file.write(VARIABLES + workload.script)
+        file.write(VARIABLES + script)
         file.flush()
-        length = f"-T{seconds}" if seconds else f"-t{max(transactions // CLIENTS, 1)}"
-        flags = ["--max-tries=100", f"-c{CLIENTS}", length]
-        report = run("pgbench", "-n", "-Mprepared", "-f", file.name, *flags, url, timeout=1200)
+        flags = ["--max-tries=100", f"-c{CLIENTS}", limit]
+        return run("pgbench", "-n", "-Mprepared", "-f", file.name, *flags, url, timeout=1200)
+
+
+def pgbench(url, workload, transactions):
+    """Runs about `transactions` in total, and returns their exact number."""
+    report = run_script(url, workload.script, f"-t{max(transactions // CLIENTS, 1)}")
     return int(re.search(r"actually processed: (\d+)", report)[1])
 
 
@@ -217,8 +221,8 @@ class Basalt:
 
     def measure(self, workload, transactions):
         """Returns the CPU microseconds, messages and log entries per transaction."""
-        seconds = MIRROR_TIME if workload.placement == "home" else None
-        pgbench(self.node.url(), workload, 10 * CLIENTS, seconds)
+        warm_up = f"-T{MIRROR_TIME}" if workload.placement == "home" else "-t10"
+        run_script(self.node.url(), workload.script, warm_up)
         times, messages, entries = self.counters()
         count = pgbench(self.node.url(), workload, transactions)
         after = self.counters()
