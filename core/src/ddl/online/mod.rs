@@ -108,7 +108,7 @@ pub fn is_possible(
                 copied.insert(old.id);
             }
             (SchemaOp::Backfill(_), _) => return false,
-            (SchemaOp::AlterTable(new), Some(old)) if only_adds_keys(old, new) => {
+            (SchemaOp::AlterTable(new), Some(old)) if only_needs_entries(old, new) => {
                 copied.insert(old.id);
             }
             _ => {}
@@ -116,6 +116,20 @@ pub fn is_possible(
     }
     let changes = ops.iter().filter(|op| op.relation().is_some_and(|id| copied.contains(&id)));
     !copied.is_empty() && changes.count() == copied.len()
+}
+
+/// Returns whether the rows of `old` stay as they are in `new`, but need new index entries.
+fn only_needs_entries(old: &TableDef, new: &TableDef) -> bool {
+    only_adds_keys(old, new) || only_makes_index_global(old, new)
+}
+
+/// Returns whether `new` differs from `old` only in that an existing index has become global.
+fn only_makes_index_global(old: &TableDef, new: &TableDef) -> bool {
+    let (indexes, global_indexes) = (old.indexes.clone(), old.global_indexes.clone());
+    new.global_indexes.len() > old.global_indexes.len()
+        && new.indexes.iter().map(|index| index.id).eq(old.indexes.iter().map(|index| index.id))
+        && new.indexes.iter().all(|index| !index.is_invalid)
+        && *old == TableDef { version: old.version, indexes, global_indexes, ..new.clone() }
 }
 
 /// Returns whether `new` differs from `old` only in new indexes, of which one is unique or global,
@@ -148,7 +162,7 @@ pub async fn run(
     for op in change.ops {
         let Some(old) = op.relation().and_then(|id| change.old_tables.get(&id)) else { continue };
         let is_copied = match op {
-            SchemaOp::AlterTable(new) => only_adds_keys(old, new),
+            SchemaOp::AlterTable(new) => only_needs_entries(old, new),
             _ => matches!(op, SchemaOp::Backfill(_)),
         };
         if is_copied {

@@ -110,7 +110,9 @@ impl TableCopy {
         } else {
             // As long as the indexes are invalid, writers maintain them but do not lock their keys.
             let mut draft = self.new.clone();
-            for index in &mut draft.indexes[self.old.indexes.len()..] {
+            let (existing, added) = draft.indexes.split_at_mut(self.old.indexes.len());
+            existing.clone_from_slice(&self.old.indexes);
+            for index in added {
                 index.is_invalid = true;
             }
             let (draft, committed) = (Some(Arc::new(draft)), Some(self.old.clone()));
