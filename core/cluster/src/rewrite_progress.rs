@@ -1,6 +1,7 @@
 //! The progress of the schema changes that copy a table while writers continue.
 
 use basalt_base::{DatabaseId, TableId, wire_struct, wire_tags};
+use basalt_catalog::catalog::Catalog;
 
 /// The progress of one statement, as reported by the instance of its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,16 @@ impl RewriteProgress {
             RewritePhase::Copying => (100 * self.rows_copied / self.rows_total.max(1)).min(99),
             _ => 100,
         }
+    }
+
+    /// Returns a summary such as `public.orders: copying, 42 % (pid 17)`.
+    pub fn describe(&self, catalog: &Catalog) -> String {
+        let table = catalog.databases.table(self.table);
+        let name = table.map_or_else(
+            || format!("#{}", self.table.0),
+            |of| format!("{}.{}", of.schema, of.name),
+        );
+        format!("{name}: {}, {} % (pid {})", self.phase.name(), self.percent(), self.pid)
     }
 }
 

@@ -95,6 +95,11 @@ impl Connection {
         self.status
     }
 
+    /// Returns the session's ID in `pg_stat_activity`, or `None` if the server has not sent it.
+    pub fn pid(&self) -> Option<i32> {
+        self.client.cancel_key().map(|key| key.pid.cast_signed())
+    }
+
     pub fn is_superuser(&self) -> bool {
         self.client.parameters().get("is_superuser").is_some_and(|value| value == "on")
     }
@@ -176,8 +181,8 @@ impl Connection {
     fn is_active(&self, timeout: Duration) -> bool {
         let sql = "SELECT FROM pg_catalog.pg_stat_activity \
                    WHERE pid = $1::int4 AND pid <> pg_catalog.pg_backend_pid() AND state = 'active'";
-        let Some(key) = self.client.cancel_key() else { return false };
-        let pid = Bytes::copy_from_slice(&key.pid.to_be_bytes());
+        let Some(pid) = self.pid() else { return false };
+        let pid = Bytes::copy_from_slice(&pid.to_be_bytes());
         let reply = Connection::open(self.target.clone())
             .and_then(|mut other| other.call(sql, pid, timeout, Patience::Once));
         reply.is_ok_and(|reply| reply.rows().next().is_some())

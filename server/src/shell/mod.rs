@@ -15,6 +15,7 @@ mod connection_settings;
 mod format;
 mod input;
 mod meta_commands;
+mod progress;
 mod transport;
 
 use basalt_core::base::SqlState;
@@ -43,6 +44,7 @@ use input::{Buffer, Input, Item, Line, Terminal};
 pub use input::{TerminalGuard, is_foreground_terminal};
 pub use meta_commands::InstanceAction;
 use meta_commands::Meta;
+use progress::ProgressLine;
 pub use transport::tls_config;
 
 /// The exit status after a script or a `--command` has lost its connection.
@@ -286,7 +288,10 @@ impl Shell {
         });
         self.interrupted.store(false, Ordering::Relaxed);
         let start = Instant::now();
-        let reply = match self.connection.query(sql, &mut copy_source, &self.interrupted) {
+        let progress = ProgressLine::start(&self.connection, sql);
+        let reply = self.connection.query(sql, &mut copy_source, &self.interrupted);
+        drop(progress);
+        let reply = match reply {
             Ok(reply) => reply,
             Err(error) if matches!(input, Input::Script(_)) => {
                 print_stderr(&format!("basalt: {}\n", format_error_chain(&error)));

@@ -36,6 +36,9 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity, normalize: Norma
     line("instances", format!("{online} of {total} online{scope}"));
     line("ring", ring(view));
     line("schema", schema(view));
+    for rewrite in activity.rewrites.iter().take(ROWS_MAX) {
+        line("rewrite", rewrite.describe(&view.ring.catalog));
+    }
     line("copies", protection::describe_copies(view));
     line("backup", protection::describe_backup(view));
     if let Some(mirrors) = mirrors(view) {
