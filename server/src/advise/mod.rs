@@ -15,6 +15,7 @@ mod report;
 mod schema;
 mod search;
 mod statements;
+mod tenant_keys;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;

@@ -1,12 +1,14 @@
 //! Formats advice as an SQL script, with the prediction and its assumptions in comments.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use basalt_core::types::identifier::quote_identifier;
 
 use super::forecast::Forecast;
 use super::schema::{Placement, Relation, Table, Workload};
 use super::search::{Advice, GLOBAL_BYTES_MAX, GLOBAL_WRITES_PERCENT_MAX};
+use super::tenant_keys::{self, Proposal};
 
 /// The number of statements that are listed as not local.
 const LISTED_STATEMENTS_MAX: usize = 5;
@@ -43,8 +45,8 @@ pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str
         lines.splice(1..1, warning.map(comment));
     }
     let header = lines.len();
-    for (table, placement) in tables.iter().zip(&advice.placements) {
-        lines.extend(alterations(table, placement, tier));
+    for at in order_of_tables(tables, workload, advice) {
+        lines.extend(alterations(&tables[at], &advice.placements[at], tier));
     }
     for (table, index) in advice.forecast.iter().flat_map(|forecast| &forecast.new_global_indexes) {
         let (table, index) = (&tables[*table], &tables[*table].indexes[*index]);
@@ -56,11 +58,43 @@ pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str
     }
     if lines.len() == header {
         lines.push(comment("The tables are already distributed in this way."));
+    } else {
+        let usage = "Run these in order, outside a transaction block, so that writes continue.";
+        lines.insert(header, comment(usage));
     }
     lines.push(String::new());
-    let notes = [prediction(workload, advice), assumptions(workload, &key)].concat();
+    let proposal = tenant_keys::propose(tables, workload, advice);
+    let better_keys = proposal.map_or(Vec::new(), |proposal| better_keys(&proposal, calls));
+    let notes = [prediction(workload, advice), assumptions(workload, &key), better_keys].concat();
     lines.extend(notes.iter().map(|note| comment(note)));
     lines.join("\n") + "\n"
+}
+
+/// Returns the positions of `tables` in the order in which they should change.
+///
+/// While some tables of a transaction are sharded and others are not, it needs several replica
+/// sets. That period starts only once the first table has been copied, so the largest goes first.
+/// Global and unused tables precede it, because they make no transaction slower.
+fn order_of_tables(tables: &[Table], workload: &Workload, advice: &Advice) -> Vec<usize> {
+    let accesses = workload.statements.iter().flat_map(|statement| &statement.accesses);
+    let used = BTreeSet::from_iter(accesses.map(|access| access.table));
+    let mut order = Vec::from_iter(0..tables.len());
+    order.sort_by_key(|at| {
+        let is_global = advice.placements[*at] == Placement::Global;
+        (!is_global, used.contains(at), Reverse(tables[*at].bytes))
+    });
+    order
+}
+
+/// Describes `proposal` for a workload of `calls` executed statements.
+fn better_keys(proposal: &Proposal, calls: u64) -> Vec<String> {
+    let percent = proposal.local_calls * 100 / calls.max(1);
+    let introduction = [
+        String::new(),
+        format!("With these keys, {percent}% of the statements could be local. A value is then"),
+        "unique only within its tenant, so every statement should name the tenant:".to_owned(),
+    ];
+    introduction.into_iter().chain(proposal.keys.iter().map(|key| format!("- {key}"))).collect()
 }
 
 /// Returns `text` as one comment. A line break in a name or statement must not end the comment,
@@ -192,6 +226,7 @@ mod tests {
 -- Warning: only 100 executions have been recorded. A table may look read-only
 -- or local by chance. Run the application for longer before you apply this.
 
+-- Run these in order, outside a transaction block, so that writes continue.
 ALTER TABLE public.org DISTRIBUTED BY (id);
 -- This shards the table by a hidden key.
 ALTER TABLE public.log SET (tier = 'hot');
@@ -210,6 +245,19 @@ ALTER TABLE public.task DISTRIBUTED BY (org_id);
 ";
         let script = script(&tables, &workload, &advise(&tables, &workload).unwrap(), "hot");
         assert!(script.starts_with(expected), "{script}");
+    }
+
+    #[test]
+    fn global_and_unused_tables_change_first_and_then_the_largest() {
+        let tables = testing::tables(
+            "a 100: *id org_id\nb 900: *id org_id\nlog 1: line\norg 200: *id\nplan 1: *id",
+        );
+        let mut workload = Workload::default();
+        let read = "SELECT * FROM a JOIN b USING (org_id) JOIN org ON org.id = a.org_id, plan \
+                    WHERE org.id = $1";
+        workload.add(&tables, read, 100);
+        let advice = advise(&tables, &workload).unwrap();
+        assert_eq!(order_of_tables(&tables, &workload, &advice), [4, 2, 1, 3, 0]);
     }
 
     #[test]

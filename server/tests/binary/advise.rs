@@ -14,10 +14,13 @@ fn advise(url: &str) -> String {
     run(&["advise", "--connect", url]).unwrap()
 }
 
-/// Returns the statements of `script` without the words that all have.
+/// Returns the statements of `script` in alphabetical order, without the words that all have.
 fn actions(script: &str) -> Vec<String> {
     let statements = script.lines().filter_map(|line| line.strip_prefix("ALTER TABLE public."));
-    statements.map(|line| line.trim_end_matches(';').replace(" DISTRIBUTED", "")).collect()
+    let shorten = |line: &str| line.trim_end_matches(';').replace(" DISTRIBUTED", "");
+    let mut actions = Vec::from_iter(statements.map(shorten));
+    actions.sort();
+    actions
 }
 
 /// Returns two replica sets on which the user's tables go to a home.
@@ -56,6 +59,8 @@ fn standard_tpcc_is_distributed_by_warehouse() {
     let script = advise(url);
     assert_eq!(actions(&script), expected, "{script}");
     assert!(script.contains("Predicted to be local: 99% of"), "{script}");
+    let position = |table: &str| script.find(&format!("ALTER TABLE public.tpcc_{table} "));
+    assert!(["item", "stock", "warehouse"].map(position).is_sorted(), "{script}");
     cluster.value(&script);
     assert!(bench("--steps=check").contains("12 of 12 consistency checks"));
     assert!(advise(url).contains("already distributed"));
@@ -101,6 +106,7 @@ fn tables_with_serial_keys_are_distributed_by_tenant() {
     assert_eq!(actions(&script), expected, "{script}");
     assert!(script.contains("Warning: only 25 executions"), "{script}");
     assert!(script.contains("96% of 25 executed") && script.contains("87% of 8 trans"), "{script}");
+    assert!(script.contains("-- - public.task: PRIMARY KEY (tenant_id, id)"), "{script}");
     cluster.value(&script);
     sql(transaction);
     assert!(advise(url).contains("already distributed"));
