@@ -28,6 +28,9 @@ pub enum Command {
     /// Run a server: bootstrap a new cluster, join an existing one, or restart from a data
     /// directory
     Run(RunArguments),
+    /// Write the certificates and configuration files that extend one server to several hosts with
+    /// TLS. Give it the same settings as `basalt run`
+    Provision(ProvisionArguments),
     /// Open an SQL shell on a postgres:// URL
     Sql(SqlArguments),
     /// Open an SQL shell as the superuser on an instance's admin socket
@@ -572,6 +575,23 @@ pub struct DemoArguments {
     pub no_shell: bool,
     #[command(flatten)]
     pub shell: ShellArguments,
+}
+
+/// The arguments of `basalt provision`.
+#[derive(Args, Debug)]
+pub struct ProvisionArguments {
+    /// Names or IP addresses of all hosts, starting with that of the existing server
+    #[arg(long, value_name = "HOST[,...]", value_delimiter = ',', required = true)]
+    pub hosts: Vec<String>,
+    /// Directory for the certificate authority and for the files of each host. An authority that
+    /// is already there is reused
+    #[arg(long, value_name = "DIR", default_value = "hosts")]
+    pub output: PathBuf,
+    /// Directory into which you will copy the files on each host
+    #[arg(long, value_name = "DIR", default_value = "/etc/basalt")]
+    pub install_dir: PathBuf,
+    #[command(flatten, next_help_heading = "Settings of the existing server")]
+    pub server: RunArguments,
 }
 
 /// The command line of `basalt run`: setting flags, `-c` overrides and the configuration file path.

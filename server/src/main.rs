@@ -27,6 +27,7 @@ mod offline;
 mod peer_failover;
 mod plugin;
 mod process;
+mod provision;
 mod reload;
 mod run;
 mod secret;
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(arguments) => run::run(|| arguments.sources()?.resolve()),
+        Command::Provision(arguments) => provision::run(&arguments),
         Command::Sql(arguments) => shell::run_sql(&arguments),
         Command::Admin(arguments) => shell::run_admin(&arguments),
         Command::Status(arguments) => status::run(&arguments.cluster),

@@ -217,7 +217,7 @@ fn generate(path: &Path) -> Result<()> {
 
 /// Writes `text` to a temporary file in `directory` that only its owner can read, and syncs it to
 /// disk.
-fn write_temporary(directory: &Path, text: &str) -> std::io::Result<NamedTempFile> {
+pub fn write_temporary(directory: &Path, text: &str) -> std::io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;

@@ -123,6 +123,30 @@ impl Values {
         self.0.insert(name, RawValue { text: text.into(), source: source.into() });
     }
 
+    pub fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// Returns a YAML configuration file that has these values.
+    pub fn to_file(&self) -> String {
+        let (mut out, mut last_section) = (String::new(), String::new());
+        let given = SETTINGS.iter().filter_map(|of| Some((of.file_path(), self.get(of.name)?)));
+        for (path, raw) in BTreeMap::from_iter(given) {
+            let (section, key) = path.split_once('.').expect("every key is in a section");
+            if section != last_section {
+                section.clone_into(&mut last_section);
+                out.push_str(&format!("{section}:\n"));
+            }
+            // JSON is a subset of YAML. Only the definitions of tiers are not a string.
+            let value = match tiers::parse(&raw.text) {
+                Ok(tiers) if path == tiers::PATH => serde_json::json!(tiers),
+                _ => serde_json::json!(raw.text),
+            };
+            out.push_str(&format!("  {key}: {value}\n"));
+        }
+        out
+    }
+
     fn get(&self, name: &str) -> Option<&RawValue> {
         self.0.get(name)
     }
@@ -176,8 +200,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Merges the sources by precedence, then parses and validates the result.
-    pub fn resolve(self) -> Result<ServerOptions> {
+    /// Merges the sources by precedence, without the defaults.
+    pub fn given(&self) -> Result<Values> {
         let mut overrides = Values::default();
         for text in &self.overrides {
             overrides = file::override_values(text)?.or(overrides);
@@ -188,8 +212,12 @@ impl Sources {
             }
             None => Values::default(),
         };
-        let merged = self.flags.or(overrides).or(self.environment).or(file).or(Values::defaults());
-        let mut options = resolve::options(&merged)?;
+        Ok(self.flags.clone().or(overrides).or(self.environment.clone()).or(file))
+    }
+
+    /// Merges the sources by precedence, then parses and validates the result.
+    pub fn resolve(self) -> Result<ServerOptions> {
+        let mut options = resolve::options(&self.given()?.or(Values::defaults()))?;
         let InitialLocale { lc_collate, lc_ctype, .. } = self.process_locale;
         options.locale.lc_collate = options.locale.lc_collate.or(lc_collate);
         options.locale.lc_ctype = options.locale.lc_ctype.or(lc_ctype);
@@ -330,6 +358,16 @@ mod tests {
             assert!(message.starts_with(expected), "{message}");
             assert_eq!(message.lines().count(), 1, "{message}");
         }
+    }
+
+    #[test]
+    fn written_file_resolves_to_the_same_options() {
+        let mut sources = sources();
+        sources.flags.set("tiers", "{cold: {replication_factor: 2}}", "--tiers");
+        sources.flags.set("failure-domain", r#"{"dc": "a: #1"}"#, "--failure-domain");
+        let file = Some(("written".to_owned(), sources.given().unwrap().to_file()));
+        let from_file = Sources { file, ..Sources::default() }.resolve().unwrap();
+        assert_eq!(from_file, sources.resolve().unwrap());
     }
 
     #[test]
