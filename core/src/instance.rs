@@ -469,6 +469,7 @@ impl Instance {
             }
             Body::StatusReply { .. } | Body::CommandReply { .. } => {}
             Body::Hello(hello) => state.rpc.on_hello(&mut state.env, &state.replicas, from, hello),
+            Body::LockWait(news) => state.on_lock_wait(*news),
             Body::History(probe) => history::on_probe(shared, state, from, probe),
             Body::Envelope(envelope) => {
                 if let Some((from, msg)) =

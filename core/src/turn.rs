@@ -121,6 +121,7 @@ impl State {
         self.replicas.sync_degraded_writes();
         self.close_dropped_databases();
         self.monitor.advance_statistics(&self.env, &mut self.replicas);
+        self.report_long_waits();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {

@@ -55,6 +55,7 @@ pub mod background_pause;
 pub mod bucket_moves;
 pub mod bucket_owners;
 pub mod catalog_history;
+pub mod conflicts;
 mod detachment;
 pub mod draft;
 pub mod draft_registry;

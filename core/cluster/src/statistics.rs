@@ -13,6 +13,8 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{BucketId, DatabaseId, TableId, UserId, Wire, wire_struct};
 
+use crate::conflicts::{ConflictTotals, Conflicts};
+
 /// The maximum number of statements that one instance tracks, which is `pg_stat_statements.max`.
 pub const STATEMENTS_MAX: usize = 5_000;
 /// The maximum number of statements in a merged report. Those with the least total time are
@@ -30,6 +32,7 @@ pub struct Statistics {
     pub reset_at: i64,
     /// The recent load of the busiest buckets of each instance.
     pub buckets: BTreeMap<(TableId, BucketId), BucketRates>,
+    pub conflicts: Conflicts,
 }
 
 /// The identity of a row of `pg_stat_statements`.
@@ -45,6 +48,7 @@ pub struct StatementKey {
 pub struct StatementStatistics {
     pub text: Arc<str>,
     pub totals: ExecutionTotals,
+    pub conflicts: ConflictTotals,
 }
 
 /// The totals of a statement's executions. They are integers, so that their sum does not depend on
@@ -69,9 +73,11 @@ impl ExecutionTotals {
         ExecutionTotals { calls: 1, rows, total_us: us, min_us: us, max_us: us, squares }
     }
 
-    /// Adds `other`, which must have at least one call.
     #[inline]
     pub fn add(&mut self, other: &ExecutionTotals) {
+        if other.calls == 0 {
+            return;
+        }
         self.min_us = if self.calls == 0 { other.min_us } else { self.min_us.min(other.min_us) };
         self.max_us = self.max_us.max(other.max_us);
         self.calls = self.calls.saturating_add(other.calls);
@@ -142,13 +148,17 @@ impl Statistics {
         evictions: 0,
         reset_at: 0,
         buckets: BTreeMap::new(),
+        conflicts: Conflicts::EMPTY,
     };
 
     /// Merges another instance's report into this one.
     pub fn merge(&mut self, other: Statistics) {
         for (key, more) in other.statements {
             match self.statements.entry(key) {
-                Entry::Occupied(known) => known.into_mut().totals.add(&more.totals),
+                Entry::Occupied(mut known) => {
+                    known.get_mut().totals.add(&more.totals);
+                    known.get_mut().conflicts.add(&more.conflicts);
+                }
                 Entry::Vacant(slot) => drop(slot.insert(more)),
             }
         }
@@ -161,6 +171,7 @@ impl Statistics {
         for (bucket, more) in other.buckets {
             self.buckets.entry(bucket).or_default().add(&more);
         }
+        other.conflicts.pairs.into_iter().for_each(|(key, more)| self.conflicts.add(key, more));
     }
 
     /// Returns the `count` statements with the greatest total time, greatest first.
@@ -180,9 +191,21 @@ impl Statistics {
     }
 }
 
-wire_struct!(Statistics { statements, evictions, reset_at, buckets });
+wire_struct!(Statistics {
+    statements,
+    evictions,
+    reset_at,
+    buckets,
+    #[since(5)]
+    conflicts
+});
 wire_struct!(StatementKey { query_id, user, database });
-wire_struct!(StatementStatistics { text, totals });
+wire_struct!(StatementStatistics {
+    text,
+    totals,
+    #[since(5)]
+    conflicts
+});
 wire_struct!(BucketRates { reads, writes, lock_waits });
 wire_struct!(StatementFilter { user, database, query_id });
 
@@ -214,7 +237,14 @@ mod tests {
     fn report(query_ids: std::ops::Range<i64>, us: u64) -> Statistics {
         let statements = query_ids.map(|query_id| {
             let key = StatementKey { query_id, user: UserId(1), database: DatabaseId::DEFAULT };
-            (key, StatementStatistics { text: "".into(), totals: ExecutionTotals::of_one(us, 2) })
+            (
+                key,
+                StatementStatistics {
+                    text: "".into(),
+                    totals: ExecutionTotals::of_one(us, 2),
+                    conflicts: ConflictTotals::default(),
+                },
+            )
         });
         Statistics { statements: statements.collect(), ..Statistics::default() }
     }

@@ -808,6 +808,11 @@ impl RowLocks {
         self.rows.get(row)?.waiting.iter().position(|waiting| waiting.locker.id == transaction)
     }
 
+    /// Returns the row for which `transaction` waits, if any.
+    pub fn wanted_row(&self, transaction: TransactionId) -> Option<&LockKey> {
+        self.wanted_locks.get(&transaction).map(|(_, request)| &request.key)
+    }
+
     /// Removes `transaction` from the queue it waits in, if any.
     pub fn stop_waiting(&mut self, transaction: TransactionId) {
         let Some((_, request)) = self.wanted_locks.remove(&transaction) else { return };

@@ -632,6 +632,15 @@ impl Engine for InstanceEngine {
         results.await.map(Option::unwrap_or_default)
     }
 
+    fn record_conflict(
+        &self,
+        context: &SessionContext,
+        conflict: basalt_session::Conflict<'_>,
+        error: &mut SqlError,
+    ) {
+        self.instance.borrow_mut().record_conflict(context, conflict, error);
+    }
+
     fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {
         self.instance.borrow_mut().monitor.statements.record(statement);
     }

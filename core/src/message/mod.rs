@@ -44,6 +44,7 @@ pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyRes
 
 use basalt_base::codec::{CodecError, CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
+use basalt_cluster::conflicts::{self, LockWaitNews};
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
@@ -74,7 +75,7 @@ const NOTICE_BYTES: usize = 16;
 
 // A body is moved about ten times between two tasks, and a move of over 256 bytes costs twice as
 // much. A response is moved even more often, and up to 128 bytes need no call of `memcpy`.
-const _: () = assert!(size_of::<Body>() <= 512 && size_of::<ResponseKind>() <= 256);
+const _: () = assert!(size_of::<Body>() <= 256 && size_of::<ResponseKind>() <= 128);
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -116,6 +117,8 @@ pub enum Body {
     Hello(Hello),
     /// The marks that reveal a reverted data directory. Needs format 5.
     History(HistoryProbe),
+    /// The news of a session's lock wait, for its instance. Needs format 5.
+    LockWait(Box<LockWaitNews>),
     Envelope(Envelope),
     /// An operator's request to remove an instance from the cluster.
     Expel {
@@ -403,6 +406,11 @@ impl Msg {
                 w.u8(99);
                 message.write(w);
             }
+            Body::LockWait(news) => {
+                w.require(conflicts::FORMAT);
+                w.u8(114);
+                news.write(w);
+            }
             Body::History(probe) => {
                 w.require(HistoryProbe::SINCE);
                 w.u8(103);
@@ -531,6 +539,7 @@ impl Msg {
             94 if r.format() >= cluster_clock::SINCE => Body::ClockCorrection(Wire::read(&mut r)?),
             99 if r.format() >= LEASES_SINCE => Body::CatalogLease(Wire::read(&mut r)?),
             103 if r.format() >= HistoryProbe::SINCE => Body::History(Wire::read(&mut r)?),
+            114 if r.format() >= conflicts::FORMAT => Body::LockWait(Wire::read(&mut r)?),
             9 => Body::Status { request: r.varint()? },
             10 => Body::StatusReply { request: r.varint()?, text: r.string()? },
             11 => Body::Hello(Hello::read(&mut r)?),

@@ -123,14 +123,16 @@ impl State {
     /// a row lock wait, `transaction` is the waiting transaction.
     pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
         let (since, began) = (self.env.now.wall.since_2000(), self.env.now.mono);
-        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, began, transaction });
+        let wait = SessionWait { event, since, began, transaction, is_long: false };
+        self.monitor.wait_events.0.insert(pid, wait);
     }
 
     /// Records that the session `pid` has stopped waiting.
     pub fn end_wait(&mut self, pid: i32) {
         let ended = self.monitor.wait_events.0.remove(&pid);
-        if let Some(wait) = ended.filter(|wait| wait.event != WaitEvent::Sleep) {
+        if let Some(wait) = ended.filter(SessionWait::is_for_lock) {
             self.env.collector.metrics.lock_wait_time.observe(self.env.now.mono.since(wait.began));
+            self.report_wait(pid, &wait, true);
         }
     }
 

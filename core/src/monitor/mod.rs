@@ -5,6 +5,7 @@
 //! [`inspect`](crate::inspect) reports an instance's status, health and metrics.
 
 pub mod activity;
+pub mod conflicts;
 pub mod health;
 pub mod signals;
 pub mod state;

@@ -59,6 +59,7 @@ pub fn measure_load(env: &Env, replicas: &mut Replicas) {
 impl MonitorState {
     pub fn reset_statements(&mut self, env: &Env, filter: StatementFilter) {
         self.statements.reset(filter, env.now.wall.since_2000());
+        self.conflicts.recent.pairs.retain(|key, _| !filter.matches(&key.statement));
     }
 
     /// Measures the statements whose replies the last turn has sent.
@@ -97,6 +98,11 @@ impl State {
                 let key = (indexed.unwrap_or(table), bucket);
                 statistics.buckets.entry(key).or_default().add(&rates);
             }
+        }
+        if self.replicas.cluster_format() >= basalt_cluster::conflicts::FORMAT {
+            statistics.conflicts = self.monitor.conflicts.recent.clone();
+        } else {
+            statistics.statements.values_mut().for_each(|of| of.conflicts = Default::default());
         }
         activity.statistics = statistics;
         activity

@@ -6,8 +6,8 @@ use basalt_base::{GroupId, SqlError, SqlState};
 /// caller that knows the row or the cause uses another function.
 pub fn read_conflict() -> SqlError {
     conflict("data that it read was changed by another transaction").with_hint(
-        "The transaction might succeed if retried. If the application does not retry, set \
-         default_transaction_isolation to \"read committed\".",
+        "The transaction might succeed if retried. To wait for other writers instead, read the \
+         row with FOR UPDATE.",
     )
 }
 

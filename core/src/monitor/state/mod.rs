@@ -1,5 +1,6 @@
 //! The state of the monitoring subsystem.
 
+pub mod conflict_log;
 pub mod statements;
 pub mod wait_events;
 
@@ -9,6 +10,7 @@ use std::rc::{Rc, Weak};
 use basalt_base::{SqlError, SqlState, TransactionId};
 use basalt_cluster::rewrite_progress::RewriteProgress;
 
+use self::conflict_log::ConflictLog;
 use self::statements::StatementTracker;
 use self::wait_events::WaitEvents;
 
@@ -17,6 +19,7 @@ use self::wait_events::WaitEvents;
 pub struct MonitorState {
     pub(crate) wait_events: WaitEvents,
     pub statements: StatementTracker,
+    pub(super) conflicts: ConflictLog,
     /// The progress of this instance's online schema changes, some of which may have ended.
     rewrites: Vec<Weak<Cell<RewriteProgress>>>,
     /// The Unix time in seconds at which the process's TLS certificate expires, if it has one.

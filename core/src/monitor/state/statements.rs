@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{LogIndex, SqlState};
+use basalt_cluster::conflicts::ConflictTotals;
 use basalt_cluster::statistics::{
     ExecutionTotals, STATEMENTS_MAX, StatementFilter, StatementKey, StatementStatistics, Statistics,
 };
@@ -43,13 +44,15 @@ struct Entry {
     key: StatementKey,
     text: Arc<str>,
     totals: RefCell<ExecutionTotals>,
+    conflicts: RefCell<ConflictTotals>,
     usage: Cell<u64>,
 }
 
 impl Entry {
-    fn new(statement: &FinishedStatement<'_>) -> Rc<Entry> {
-        let text = basalt_parser::normalize(statement.text).into();
-        Rc::new(Entry { key: statement.key, text, totals: RefCell::default(), usage: Cell::new(0) })
+    fn new(key: StatementKey, text: &str) -> Rc<Entry> {
+        let text = basalt_parser::normalize(text).into();
+        let (totals, conflicts) = Default::default();
+        Rc::new(Entry { key, text, totals, conflicts, usage: Cell::new(0) })
     }
 
     fn add_usage(&self, usage: u64) {
@@ -74,6 +77,9 @@ struct Execution {
 pub struct StatementTracker {
     entries: BTreeMap<StatementKey, Rc<Entry>>,
     text_bytes: usize,
+    /// The time in microseconds that the running statement of each session has waited for locks,
+    /// and the end of its last wait.
+    lock_waits: BTreeMap<i32, (u64, Mono)>,
     evictions: u64,
     /// The time of the last complete reset, in microseconds since 2000-01-01 UTC.
     reset_at: i64,
@@ -93,11 +99,14 @@ pub struct StatementTracker {
 
 impl StatementTracker {
     pub fn record(&mut self, statement: FinishedStatement<'_>) {
+        if !self.lock_waits.is_empty() {
+            self.charge_lock_waits(&statement);
+        }
         let entry = match self.entries.get(&statement.key) {
             _ if !statement.is_tracked && statement.log_threshold.is_none() => return,
-            _ if !statement.is_tracked => Entry::new(&statement),
+            _ if !statement.is_tracked => Entry::new(statement.key, statement.text),
             Some(entry) => entry.clone(),
-            None => self.insert(&statement),
+            None => self.insert(statement.key, statement.text),
         };
         entry.add_usage(CALL_USAGE);
         let FinishedStatement { pid, began, result, barrier, log_threshold, .. } = statement;
@@ -108,9 +117,38 @@ impl StatementTracker {
         }
     }
 
+    /// Adds `more` to the statement `key`, which has the text `text`.
+    pub fn add_conflicts(&mut self, key: StatementKey, text: &str, more: &ConflictTotals) {
+        let entry = self.entries.get(&key).cloned().unwrap_or_else(|| self.insert(key, text));
+        entry.conflicts.borrow_mut().add(more);
+        entry.add_usage(CALL_USAGE);
+    }
+
+    /// Notes that the session `pid` has waited `us` microseconds for a lock until `now`.
+    pub fn add_lock_wait(&mut self, pid: i32, us: u64, now: Mono) {
+        // A session that ends within a statement leaves its entry behind.
+        if self.lock_waits.len() >= HELD_MAX {
+            self.lock_waits.clear();
+        }
+        let (total, ended) = self.lock_waits.entry(pid).or_insert((0, now));
+        (*total, *ended) = (total.saturating_add(us), now);
+    }
+
     #[cold]
-    fn insert(&mut self, statement: &FinishedStatement<'_>) -> Rc<Entry> {
-        let entry = Entry::new(statement);
+    fn charge_lock_waits(&mut self, statement: &FinishedStatement<'_>) {
+        // An earlier wait was that of an implicit commit, which is no statement.
+        if let Some((lock_wait_us, ended)) = self.lock_waits.remove(&statement.pid)
+            && ended >= statement.began
+            && statement.is_tracked
+        {
+            let more = ConflictTotals { lock_wait_us, ..ConflictTotals::default() };
+            self.add_conflicts(statement.key, statement.text, &more);
+        }
+    }
+
+    #[cold]
+    fn insert(&mut self, key: StatementKey, text: &str) -> Rc<Entry> {
+        let entry = Entry::new(key, text);
         if self.entries.len() >= STATEMENTS_MAX
             || self.text_bytes + entry.text.len() > TEXT_BYTES_MAX
         {
@@ -206,14 +244,17 @@ impl StatementTracker {
         }
         self.measure_released(ring);
         let all = self.entries.values().map(|entry| (entry, *entry.totals.borrow()));
-        let mut all: Vec<_> = all.filter(|(_, totals)| totals.calls > 0).collect();
+        let mut all: Vec<_> = all
+            .filter(|(of, totals)| totals.calls > 0 || of.conflicts.borrow().failures > 0)
+            .collect();
         if all.len() > count {
             all.select_nth_unstable_by_key(count, |(of, totals)| {
                 (Reverse(totals.total_us), of.key)
             });
         }
         let statements = all.into_iter().take(count).map(|(entry, totals)| {
-            (entry.key, StatementStatistics { text: entry.text.clone(), totals })
+            let conflicts = *entry.conflicts.borrow();
+            (entry.key, StatementStatistics { text: entry.text.clone(), totals, conflicts })
         });
         let (evictions, reset_at) = (self.evictions, self.reset_at);
         Statistics {

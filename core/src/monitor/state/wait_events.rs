@@ -14,7 +14,7 @@ pub struct WaitEvents(pub(in crate::monitor) BTreeMap<i32, SessionWait>);
 impl WaitEvents {
     /// Returns the number of statements that are waiting for a lock.
     pub fn lock_waiters(&self) -> usize {
-        self.0.values().filter(|wait| wait.event != WaitEvent::Sleep).count()
+        self.0.values().filter(|wait| wait.is_for_lock()).count()
     }
 }
 
@@ -26,4 +26,12 @@ pub struct SessionWait {
     pub(in crate::monitor) began: Mono,
     /// The waiting transaction, if the wait is for a row lock.
     pub(in crate::monitor) transaction: Option<TransactionId>,
+    /// Whether the wait has been reported as long.
+    pub(in crate::monitor) is_long: bool,
+}
+
+impl SessionWait {
+    pub fn is_for_lock(&self) -> bool {
+        self.event != WaitEvent::Sleep
+    }
 }

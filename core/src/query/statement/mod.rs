@@ -11,8 +11,8 @@ use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::{Plan, Prepared};
 use basalt_session::{Interrupt, SessionContext, Transaction};
 use basalt_sysviews::virtual_table::{
-    ACTIVITY_TABLE_OIDS, BASALT_STAT_HOT_BUCKETS, PG_SETTINGS, PG_STAT_STATEMENTS,
-    PG_STAT_STATEMENTS_INFO, SettingRow,
+    ACTIVITY_TABLE_OIDS, BASALT_STAT_CONFLICTS, BASALT_STAT_HOT_BUCKETS, PG_SETTINGS,
+    PG_STAT_STATEMENTS, PG_STAT_STATEMENTS_INFO, SettingRow,
 };
 use basalt_types::Datum;
 
@@ -96,7 +96,7 @@ impl Statement<'_> {
     fn statements_read(&self) -> Option<u32> {
         let needed = self.prepared.access.relations.reads.iter().map(|table| match table.0 {
             PG_STAT_STATEMENTS => Some(STATEMENTS_MAX as u32),
-            PG_STAT_STATEMENTS_INFO | BASALT_STAT_HOT_BUCKETS => Some(0),
+            PG_STAT_STATEMENTS_INFO | BASALT_STAT_HOT_BUCKETS | BASALT_STAT_CONFLICTS => Some(0),
             _ => None,
         });
         needed.max().flatten()

@@ -135,6 +135,8 @@ pub async fn wait_for_row(
     waiter: WaitingSession,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    let key = row.key.clone();
+    let explained = |state: &State, error| state.explain_deadlock(error, waiter.pid, &key);
     let (granted, deadline) = {
         let state = &mut *instance.borrow_mut();
         let timeout = waiter.timeout_ms.map(Duration::from_millis);
@@ -143,7 +145,8 @@ pub async fn wait_for_row(
         if let Some(shard) = state.replicas.shard.as_ref().filter(|_| !is_pseudo_bucket(bucket)) {
             shard.load.record_lock_wait(table, bucket);
         }
-        let granted = state.transactions.locks.wait(&state.env.spawner, row, locker)?;
+        let granted = state.transactions.locks.wait(&state.env.spawner, row, locker);
+        let granted = granted.map_err(|error| explained(state, error))?;
         state.begin_wait(waiter.pid, WaitEvent::TransactionEnd, Some(locker.id));
         (granted, deadline)
     };
@@ -183,7 +186,9 @@ pub async fn wait_for_row(
     interrupt.check()?;
     match result {
         Some(Some(LockWaitOutcome::Granted)) => Ok(()),
-        Some(Some(LockWaitOutcome::Deadlock(blockers))) => Err(deadlock(locker.id, &blockers)),
+        Some(Some(LockWaitOutcome::Deadlock(blockers))) => {
+            Err(explained(&instance.borrow(), deadlock(locker.id, &blockers)))
+        }
         Some(None) => Err(transaction_lost()),
         None => {
             let message = "canceling statement due to lock timeout";

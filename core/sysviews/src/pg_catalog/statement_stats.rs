@@ -1,8 +1,10 @@
 //! The views for finding slow statements: those of the extension `pg_stat_statements`, and the
-//! lock waits, in-doubt transactions and hot buckets of the cluster.
+//! conflicts, lock waits, in-doubt transactions and hot buckets of the cluster.
 
+use basalt_base::UserId;
 use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::activity::{InDoubtTransaction, LockWait};
+use basalt_cluster::conflicts::{ConflictKey, ConflictRecord, ConflictTotals};
 use basalt_cluster::statistics::{StatementKey, StatementStatistics};
 use basalt_types::Datum;
 use basalt_types::SqlType::{
@@ -12,9 +14,9 @@ use basalt_types::SqlType::{
 use super::sessions::may_see;
 use super::table;
 use crate::virtual_table::{
-    BASALT_STAT_HOT_BUCKETS, BASALT_STAT_IN_DOUBT, BASALT_STAT_LOCK_WAITS, PG_STAT_STATEMENTS,
-    PG_STAT_STATEMENTS_INFO, VirtualColumn, VirtualTable, VirtualTableContext, array, bigint, text,
-    text_or_null,
+    BASALT_STAT_CONFLICTS, BASALT_STAT_HOT_BUCKETS, BASALT_STAT_IN_DOUBT, BASALT_STAT_LOCK_WAITS,
+    PG_STAT_STATEMENTS, PG_STAT_STATEMENTS_INFO, VirtualColumn, VirtualTable, VirtualTableContext,
+    array, bigint, text, text_or_null,
 };
 
 const HIDDEN: &str = "<insufficient privilege>";
@@ -33,7 +35,30 @@ pub(crate) static EXTENSION_TABLES: [VirtualTable; 2] = [
     ),
 ];
 
-pub(super) static TABLES: [VirtualTable; 3] = [
+pub(super) static TABLES: [VirtualTable; 4] = [
+    table(
+        BASALT_STAT_CONFLICTS,
+        "basalt_stat_conflicts",
+        &[
+            ("userid", Oid),
+            ("dbid", Oid),
+            ("relid", Oid),
+            ("relname", Name),
+            ("queryid", Int8),
+            ("query", Text),
+            ("other_queryid", Int8),
+            ("other_query", Text),
+            ("failures", Int8),
+            ("deadlocks", Int8),
+            ("replays", Int8),
+            ("long_waits", Int8),
+            ("last_conflict", TimestampTz),
+            ("last_detail", Text),
+        ],
+        |view| {
+            view.activity.statistics.conflicts.pairs.iter().map(|of| conflict(view, of)).collect()
+        },
+    ),
     table(
         BASALT_STAT_IN_DOUBT,
         "basalt_stat_in_doubt",
@@ -95,6 +120,7 @@ const STATEMENT_COLUMNS: &[VirtualColumn] = &[
     ("jit_functions", Int8), ("jit_generation_time", Float8), ("jit_inlining_count", Int8),
     ("jit_inlining_time", Float8), ("jit_optimization_count", Int8),
     ("jit_optimization_time", Float8), ("jit_emission_count", Int8), ("jit_emission_time", Float8),
+    ("conflict_failures", Int8), ("replays", Int8), ("lock_wait_time", Float8),
 ];
 
 /// The positions of `queryid` and `calls` in [`STATEMENT_COLUMNS`].
@@ -124,9 +150,37 @@ fn statements(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row[..QUERY_ID].clone_from_slice(&owner);
         row[QUERY_ID..][..query.len()].clone_from_slice(&query);
         row[CALLS..].iter_mut().zip(measured).for_each(|(column, value)| *column = value);
+        let ConflictTotals { failures, replays, lock_wait_us } = statement.conflicts;
+        let own = [bigint(failures), bigint(replays), Datum::Float8(lock_wait_us as f64 / 1e3)];
+        row[STATEMENT_COLUMNS.len() - own.len()..].clone_from_slice(&own);
         row
     };
     view.activity.statistics.statements.iter().map(row).collect()
+}
+
+fn conflict(
+    view: &VirtualTableContext<'_>,
+    (key, pair): (&ConflictKey, &ConflictRecord),
+) -> Vec<Datum> {
+    let (rights, own) = (view.ring.catalog.rights(view.user), key.statement);
+    let statement = |of: Option<((UserId, i64), &str)>| match of {
+        Some(((user, id), query)) if rights.includes(user) || rights.includes(READ_ALL_STATS) => {
+            [Datum::Int8(id), text(query)]
+        }
+        Some(_) => [Datum::Null, text(HIDDEN)],
+        None => [Datum::Null, Datum::Null],
+    };
+    let table = key.table.and_then(|id| view.ring.catalog.by_id(id));
+    let mut row = vec![Datum::Oid(own.user.0), Datum::Oid(own.database.0)];
+    row.push(key.table.map_or(Datum::Null, |id| Datum::Oid(id.0)));
+    row.push(text_or_null(table.map(|table| table.name.as_str())));
+    row.extend(statement(Some(((own.user, own.query_id), &pair.text))));
+    row.extend(statement(key.rival.zip(pair.rival_text.as_deref())));
+    row.extend([pair.failures, pair.deadlocks, pair.replays, pair.long_waits].map(bigint));
+    // The detail quotes a key, which the right to read statistics does not cover.
+    let detail = pair.detail.as_deref().filter(|_| rights.includes(own.user));
+    row.extend([Datum::Timestamp(pair.last_at), text_or_null(detail)]);
+    row
 }
 
 fn in_doubt(view: &VirtualTableContext<'_>, prepared: &InDoubtTransaction) -> Vec<Datum> {

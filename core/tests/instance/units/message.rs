@@ -107,7 +107,12 @@ fn statistics() -> basalt_cluster::statistics::Statistics {
     let totals = ExecutionTotals::of_one(1 << 40, 2);
     let rates = BucketRates { reads: 1, writes: 2, lock_waits: 3 };
     Statistics {
-        statements: [(key, StatementStatistics { text: "select $1".into(), totals })].into(),
+        statements: [(
+            key,
+            StatementStatistics { text: "select $1".into(), totals, conflicts: Default::default() },
+        )]
+        .into(),
+        conflicts: Default::default(),
         evictions: 1,
         reset_at: 2,
         buckets: [((TableId(16_384), basalt_base::BucketId(7)), rates)].into(),
