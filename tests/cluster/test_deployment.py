@@ -179,8 +179,23 @@ def test_backup_units_back_up_verify_and_prune(tmp_path):
         for number, kind in enumerate(["", "-full", "-full", ""]):
             node.admin(f"INSERT INTO t VALUES ({number});")
             start(f"basalt-backup{kind}.service", **settings)
-        assert len(list(location.iterdir())) == 2, run(node.binary, "backup", "list", "--from", location)
+        assert len(list(location.iterdir())) == 2, run(
+            node.binary, "backup", "list", "--from", location
+        )
         socket = target.nodes[0].directory / "admin.sock"
-        run(node.binary, "restore", "--connect", socket, "--from", location, "--database", "basalt", "--as", "copy")
-        count = run(node.binary, "admin", socket, "--csv", "-c", r"\c copy", "-c", "SELECT count(*) FROM t")
+        run(
+            node.binary,
+            "restore",
+            "--connect",
+            socket,
+            "--from",
+            location,
+            "--database",
+            "basalt",
+            "--as",
+            "copy",
+        )
+        count = run(
+            node.binary, "admin", socket, "--csv", "-c", r"\c copy", "-c", "SELECT count(*) FROM t"
+        )
         assert count.split()[-1] == "4"

@@ -1,7 +1,9 @@
 """The cluster page in Chromium, at desktop and phone sizes, before and after instances fail."""
 
+import contextlib
 import re
 
+import psycopg
 import pytest
 
 from tests.harness.cluster import Cluster
@@ -88,6 +90,66 @@ def test_page_shows_the_loss_of_a_majority(page):
         expect(page.locator("#summary")).to_contain_text("1 of 3 instances online")
         expect(page.locator(".summary .row", has_text="Memory")).to_contain_text("unknown")
         expect(page.locator("tr", has_text="home on")).to_contain_text("unknown")
+
+
+def test_page_shows_every_replica_set_that_is_out_of_quorum(page):
+    from playwright.sync_api import expect
+
+    expect.set_options(timeout=WAIT_MS)
+    with Cluster(9, 3, data_centers=3) as cluster:
+        cluster.wait_balanced()
+        cluster.nodes[0].admin("CREATE TABLE t AS SELECT generate_series(1, 1000) AS id;")
+        page.goto(f"http://127.0.0.1:{cluster.nodes[0].http}/")
+        rows = page.locator("tr", has_text="sharded by")
+        expect(rows).to_contain_text("1,000")
+        for node in cluster.nodes:
+            if node.domain != "dc1":
+                node.kill()
+        outages = page.locator(
+            "#attention .outage", has_text="1000 buckets are unavailable without"
+        )
+        expect(outages).to_have_count(3)
+        expect(page.locator(".set .legend")).to_have_text(["no leader"] * 3)
+        expect(page.locator(".instance .tag")).to_have_text(["unreachable"] * 6)
+        expect(page.locator("#summary")).to_contain_text("3 of 9 instances online")
+        expect(rows).to_contain_text("unknown")
+        expect(page.locator("#attention")).not_to_contain_text("`")
+        status = cluster.command("status")
+        assert len(re.findall(r"unavailable +- +1/3", status)) == 3, status
+
+
+def test_page_names_the_head_of_a_queue_of_sessions(page):
+    from playwright.sync_api import expect
+
+    expect.set_options(timeout=WAIT_MS)
+    with Cluster(1) as cluster, contextlib.ExitStack() as sessions:
+        node = cluster.nodes[0]
+
+        def begin(statement, **options):
+            session = sessions.enter_context(
+                contextlib.closing(psycopg.connect(node.url(), **options))
+            )
+            session.pgconn.send_query(f"BEGIN; {statement}".encode())
+            return session
+
+        node.admin("CREATE TABLE t AS SELECT 1 AS id, 'a' AS v; GRANT ALL ON t TO PUBLIC;")
+        update = "UPDATE t SET v = 'secret' WHERE id = 1"
+        for _ in range(25):
+            begin("SELECT 1")
+        holder = begin(update, application_name="<b>billing</b>")
+        holder.pgconn.get_result()
+        for _ in range(3):
+            begin(update)
+        page.goto(f"http://127.0.0.1:{node.http}/")
+        alert = page.locator("#attention li", has_text="pg_terminate_backend")
+        expect(alert).to_have_count(1)
+        expect(alert).to_contain_text('application "<b>billing</b>" has blocked 3 other session(s)')
+        terminate = f"SELECT pg_terminate_backend({holder.info.backend_pid})"
+        expect(alert.locator("code")).to_have_text([terminate, re.compile(r"SET v = \$1 WHERE")])
+        expect(page.locator("tr", has_text="3 sessions")).to_contain_text(
+            str(holder.info.backend_pid)
+        )
+        assert "secret" not in page.content()
 
 
 def test_page_plots_a_failover_and_bucket_moves_of_the_bank_demo(page):
