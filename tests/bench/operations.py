@@ -36,10 +36,12 @@ class Operation:
 
 def read_operations() -> Iterator[Operation]:
     text = pathlib.Path(__file__).with_suffix(".sql").read_text()
-    for section in text.split("\n-- operation: ")[1:]:
+    header, *sections = text.split("\n-- operation: ")
+    table = re.sub(r"^--.*\n", "", header, flags=re.M)
+    for section in sections:
         name, _, body = section.partition("\n")
         setup, _, run = body.partition("-- run\n")
-        yield Operation(name, setup, run)
+        yield Operation(name, setup.replace("[table]\n", table), run)
 
 
 def statements(text: str, scale: int, database: shop.Database) -> Iterator[str]:
