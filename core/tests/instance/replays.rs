@@ -1,0 +1,233 @@
+//! Tests of transaction blocks that their sessions replay, and of the conflicts that remain.
+
+use super::distributed::{bucket_of, move_bucket};
+use super::isolation::{Cluster, on_both};
+use super::*;
+
+const A: ConnId = ConnId(1);
+const ROWS: &str = "c: delete from h; insert into h values ($1, 10), ($2, 20) => INSERT 0 2";
+/// A query whose answer survives [`OVERWRITE`].
+const SIGN: &str = "select '<' || sign(v) || '>' from h where id = $1 => <1>";
+const OVERWRITE: &str = "b: update h set v = v + 1 where id = $1 => UPDATE 1";
+
+/// Returns the text between `<` and `>` in the last response to client `a`.
+fn answer(cluster: &Cluster) -> String {
+    let (response, _) = cluster.world.response(cluster.at[0], A).unwrap();
+    response.rsplit_once('<').unwrap().1.split_once('>').unwrap().0.to_owned()
+}
+
+#[test]
+fn a_conflict_that_changes_no_answer_is_hidden() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin => BEGIN
+             a: set local application_name = 'kept' => SET
+             a: {SIGN}
+             a: update h set v = v + 1 where id = $2 => UPDATE 1
+             a: savepoint s => SAVEPOINT
+             a: insert into h values ($2, 0) => 23505
+             a: rollback to s => ROLLBACK
+             a: insert into h values ($3, 30) => INSERT 0 1
+             {OVERWRITE}
+             a: update h set v = v * 2 where id = $1 => UPDATE 1
+             a: show application_name => kept
+             a: VALUES_OF h => <22 21 30>
+             a: rollback to s => ROLLBACK
+             a: commit => COMMIT
+             c: VALUES_OF h => <11 21>
+             c: select '<' || sum(replays) || ' ' || sum(failures) || '>' from basalt_stat_conflicts => <1 0>"
+        ));
+    });
+}
+
+#[test]
+fn a_replay_repeats_what_was_drawn() {
+    on_both(|cluster| {
+        let shown = "'<' || concat_ws(' ', id, r, u, c, s, n) || '>'";
+        cluster.run(&format!(
+            "{ROWS}
+             c: create table d (id serial primary key, r float8 default random(), u uuid default gen_random_uuid(), c timestamptz default clock_timestamp(), s timestamptz default statement_timestamp(), n timestamptz default now()) => CREATE
+             c: listen news => LISTEN
+             a: begin => BEGIN
+             a: {SIGN}
+             a: notify news, 'once' => NOTIFY
+             a: insert into d default values returning {shown} => INSERT 0 1"
+        ));
+        let row = answer(cluster);
+        cluster.run(&format!("{OVERWRITE}\n a: commit => COMMIT"));
+        let (heard, _) = cluster.world.response(cluster.at[2], ConnId(3)).unwrap();
+        assert_eq!(heard.matches("once").count(), 1, "{heard}");
+        cluster.run(&format!(
+            "c: select {shown} from d => <{row}>
+             c: select '<' || sum(replays) || '>' from basalt_stat_conflicts => <1>
+             a: select '<' || (currval('d_id_seq') = (select id from d)) || '>' => <true>"
+        ));
+    });
+}
+
+#[test]
+fn a_changed_answer_fails_and_names_both_statements() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             c: create extension pg_stat_statements => CREATE
+             a: begin => BEGIN
+             a: select v from h where id = $1 and 'secret' <> '' => 10
+             a: savepoint s => SAVEPOINT
+             {OVERWRITE}
+             a: update h set v = 11 where id = $1 => 40001"
+        ));
+        let (error, _) = cluster.world.response(cluster.at[0], A).unwrap();
+        for part in ["Key (id)=(", "result: select v from h where", "with: update h set v = v +"] {
+            assert!(error.contains(part), "{part}: {error}");
+        }
+        assert!(!error.contains("secret"), "{error}");
+        cluster.run(
+            "a: rollback to s => ROLLBACK
+             a: select 1 => 40001
+             a: commit => ROLLBACK
+             c: select '<' || concat_ws('|', relname, left(query, 8), left(other_query, 8), failures, left(last_detail, 8)) || '>' from basalt_stat_conflicts where other_query is not null => <h|select v|update h|1|Key (id)>
+             c: select '<' || conflict_failures || '>' from pg_stat_statements where query like 'select v from h%' => <1>
+             c: create role other; set role other => SET
+             c: select '<' || concat_ws('|', query, other_query, last_detail) || '>' from basalt_stat_conflicts where relname = 'h' => <<insufficient privilege>|<insufficient privilege>>",
+        );
+    });
+}
+
+#[test]
+fn an_error_that_the_client_has_seen_must_occur_again() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin => BEGIN
+             a: savepoint s => SAVEPOINT
+             a: select 1 / (v - 10) from h where id = $1 => 22012
+             a: rollback to s => ROLLBACK
+             a: update h set v = 0 where id = $2 => UPDATE 1
+             {OVERWRITE}
+             a: commit => 40001
+             c: VALUES_OF h => <11 20>"
+        ));
+    });
+}
+
+#[test]
+fn the_victim_of_a_deadlock_is_replayed() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin; update h set v = v + 1 where id = $1 => UPDATE 1
+             b: begin; update h set v = v + 1 where id = $2 => UPDATE 1
+             a: update h set v = v + 1 where id = $2; commit => ..."
+        ));
+        let sql = format!("update h set v = v + 1 where id = {}; commit", cluster.ids[0]);
+        cluster.world.query(cluster.at[1], ConnId(2), &sql);
+        cluster.world.run(Duration::from_secs(2));
+        cluster.run("a => COMMIT\n b => COMMIT\n c: VALUES_OF h => <12 22>");
+    });
+}
+
+#[test]
+fn a_deadlock_and_a_long_wait_name_the_other_process() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(&format!(
+        "{ROWS}
+         c: create extension pg_stat_statements => CREATE
+         a: begin; savepoint s; update h set v = 1 where id = $1 => UPDATE 1
+         b: begin; delete from h where id = $2 => DELETE 1
+         b: update h set v = v * 3 where id = $1 => ...
+         b => ...
+         b => ...
+         b => ...
+         a: update h set v = 2 where id = $2 => relation \"h\"; blocked by process
+         a => wrote the row with: delete from h
+         a: rollback => ROLLBACK
+         b => UPDATE 1
+         b: commit => COMMIT
+         c: select '<' || string_agg(concat_ws('|', left(other_query, 6), deadlocks, long_waits), ' ' order by other_query) || '>' from basalt_stat_conflicts => <delete|1|0 update|0|1>
+         c: select '<' || round(lock_wait_time / 1000) || '>' from pg_stat_statements where query like '%v * %' => <2>"
+    ));
+}
+
+#[test]
+fn a_transaction_survives_a_failover() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run(&format!(
+        "{ROWS}
+         a: begin; update h set v = v + 1 where id = $1 => UPDATE 1
+         a: VALUES_OF h where id = $1 => <11>
+         b: begin; update h set v = v + 1 where id = $2 => UPDATE 1"
+    ));
+    cluster.world.kill(cluster.at[2]);
+    cluster.world.query(cluster.at[0], A, "insert into h values (3, 30)");
+    cluster.world.run(Duration::from_secs(5));
+    cluster.run(
+        "a => INSERT 0 1
+         a: commit => COMMIT
+         b: commit => COMMIT
+         a: VALUES_OF h => <11 21 30>",
+    );
+}
+
+#[test]
+fn a_transaction_survives_a_bucket_move() {
+    let mut cluster = Cluster::three_replica_sets();
+    cluster.run(&format!(
+        "{ROWS}
+         a: begin; VALUES_OF h where id = $1 => <10>
+         a: update h set v = v + 1 where id = $2 => UPDATE 1"
+    ));
+    let bucket = bucket_of(cluster.ids[0]);
+    move_bucket(&mut cluster.world, bucket, GroupId(3));
+    cluster.world.run(Duration::from_secs(3));
+    cluster.run(
+        "a: update h set v = v + 1 where id = $1 => UPDATE 1
+         a: commit => COMMIT
+         c: VALUES_OF h => <11 21>",
+    );
+    cluster.check_idle();
+}
+
+#[test]
+fn a_transaction_survives_a_schema_change() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             c: create table other (id int primary key) => CREATE
+             a: begin; insert into other values (1) => INSERT 0 1
+             a: {SIGN}
+             b: alter table h add column w int default 7 => ALTER TABLE
+             a: update h set v = v + 1 where id = $2 => UPDATE 1
+             a: commit => COMMIT
+             c: VALUES_OF h where exists (select from other) => <10 21>"
+        ));
+    });
+}
+
+#[test]
+fn an_answer_that_has_not_been_sent_is_replaced() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             b: begin; update h set v = 11 where id = $1 => UPDATE 1
+             a: VALUES_OF h where id = $1; update h set v = v * 2 where id = $1 => ...
+             b: commit => COMMIT
+             a => <11>
+             c: VALUES_OF h => <22 20>"
+        ));
+    });
+}
+
+#[test]
+fn a_block_with_a_cursor_says_why_it_is_not_replayed() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin; declare k cursor for select 1; {SIGN}
+             a: update h set v = 0 where id = $2 => UPDATE 1
+             {OVERWRITE}
+             a: commit => not replayed, because it has used a cursor"
+        ));
+    });
+}

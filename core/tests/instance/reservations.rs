@@ -1,0 +1,149 @@
+//! Tests of clients that contend for a few rows at the default level, and never retry.
+
+use basalt_runtime::Rng;
+
+use super::isolation::{Cluster, on_both};
+use super::*;
+
+const CLIENTS: u64 = 8;
+const ROWS: u64 = 10;
+const STEP: Duration = Duration::from_micros(250);
+const STEPS: usize = 6_000;
+
+/// Returns the next statement of a transaction, given the number of earlier ones, a row and the
+/// last answer, or `None` after the last.
+type Program<'a> = &'a dyn Fn(usize, u64, &str) -> Option<String>;
+
+struct Client {
+    at: usize,
+    conn: ConnId,
+    row: u64,
+    /// The number of statements sent, or `None` during a rollback.
+    sent: Option<usize>,
+}
+
+/// Runs `program` in all clients, and returns the numbers of its successes and of its errors.
+fn run(cluster: &mut Cluster, program: Program<'_>) -> (usize, Vec<String>) {
+    cluster.run(&format!(
+        "c: delete from h; insert into h select g, 0 from generate_series(0, {ROWS} - 1) g => INSERT"
+    ));
+    let (world, mut rng) = (&mut cluster.world, Rng::from_u64(1));
+    let connect = |number| {
+        let (at, conn) = (number as usize % 3, ConnId(10 + number));
+        world.connect(at, conn);
+        Client { at, conn, row: 0, sent: None }
+    };
+    let mut clients: Vec<Client> = (0..CLIENTS).map(connect).collect();
+    let (mut commits, mut errors) = (0, Vec::new());
+    for step in 0..4 * STEPS {
+        clients.retain_mut(|client| {
+            let Client { at, conn, .. } = *client;
+            if !world.is_ready(at, conn) {
+                return true;
+            }
+            let (response, _) = world.response(at, conn).unwrap();
+            if response.contains("ERROR") {
+                errors.push(response);
+                client.sent = None;
+                world.query(at, conn, "rollback");
+                return true;
+            }
+            let answer = response.rsplit_once('<').and_then(|(_, rest)| rest.split_once('>'));
+            let answer = answer.map_or("", |(answer, _)| answer);
+            let mut next = client.sent.and_then(|sent| program(sent, client.row, answer));
+            if next.is_none() {
+                commits += usize::from(client.sent.is_some());
+                (client.row, client.sent) = (rng.below(ROWS), Some(0));
+                next = program(0, client.row, "").filter(|_| step < STEPS);
+            }
+            client.sent = client.sent.map(|sent| sent + 1);
+            next.map(|sql| world.query(at, conn, &sql)).is_some()
+        });
+        if clients.is_empty() {
+            (0..CLIENTS).for_each(|n| world.disconnect(n as usize % 3, ConnId(10 + n)));
+            cluster.run(&format!("c: select '<' || sum(v) || '>' from h => <{commits}>"));
+            return (commits, errors);
+        }
+        world.run(STEP);
+    }
+    panic!("{} clients are stuck", clients.len());
+}
+
+/// Runs transactions that read a row with `read`, and write it back incremented.
+fn increment(cluster: &mut Cluster, read: impl Fn(u64) -> String) -> (usize, Vec<String>) {
+    run(cluster, &|at, row, answer| match at {
+        0 => Some("begin".to_owned()),
+        1 => Some(read(row)),
+        2 => Some(format!("update h set v = {answer} + 1 where id = {row}")),
+        3 => Some("commit".to_owned()),
+        _ => None,
+    })
+}
+
+#[test]
+fn readers_of_a_row_take_turns() {
+    on_both(|cluster| {
+        let read = |row| format!("select '<' || v || '>' from h where id = {row}");
+        let (commits, errors) = increment(cluster, read);
+        let (locked, _) = increment(cluster, |row| read(row) + " for update");
+        println!("{commits} commits, {} errors, {locked} with FOR UPDATE", errors.len());
+        // Each instance learns from its first commit, so only the first round can fail.
+        assert!(errors.len() < CLIENTS as usize, "{errors:?}");
+        assert!(commits * 10 >= locked * 8, "{commits} against {locked}");
+    });
+}
+
+#[test]
+fn readers_of_a_range_take_turns() {
+    on_both(|cluster| {
+        let (commits, errors) = increment(cluster, |row| {
+            format!(
+                "select sum(v), '<' || min(v) filter (where id = {row}) || '>' from h \
+                 where id between {row} - 1 and {row} + 1"
+            )
+        });
+        println!("{commits} commits, {} errors", errors.len());
+        assert!(commits > 50 && errors.len() < CLIENTS as usize, "{commits}: {errors:?}");
+    });
+}
+
+#[test]
+fn work_that_has_shown_nothing_never_fails() {
+    on_both(|cluster| {
+        cluster.run(
+            "c: create function bump(k int) returns void language plpgsql as $$ declare n int; begin perform sum(v) from h; select v into n from h where id = k; perform pg_sleep(0.001); update h set v = n + 1 where id = k; end $$ => CREATE",
+        );
+        for sql in [
+            "select bump(#)",
+            "update h set v = v + 1 where id = (select id from h order by v, id limit 1)",
+            "select sum(v) from h; update h set v = v + 1 where id = #",
+            "begin; select sum(v) from h; update h set v = v + 1 where id = #; commit",
+            "update h set v = v + 1 where id = (select id from h order by v limit 1 for update skip locked)",
+        ] {
+            let program =
+                |at, row: u64, _: &str| (at == 0).then(|| sql.replace('#', &row.to_string()));
+            let (commits, errors) = run(cluster, &program);
+            println!("{commits} commits, {} errors: {sql}", errors.len());
+            assert!(commits > 20 && errors.is_empty(), "{sql}: {commits}: {errors:?}");
+        }
+    });
+}
+
+#[test]
+fn a_reservation_delays_a_writer_for_at_most_a_second() {
+    on_both(|cluster| {
+        let read = "a: begin => BEGIN\n a: VALUES_OF h where id = $1 => <1";
+        cluster.run(&format!(
+            "c: insert into h values ($1, 10) => INSERT
+             {read}
+             a: select pg_sleep(0.2) => SELECT
+             a: update h set v = 11 where id = $1; commit => COMMIT
+             {read}
+             b: set lock_timeout = 1; update h set v = 12 where id = $1 => ...
+             c: VALUES_OF h => <11>
+             a: VALUES_OF h where id = $2 => <>
+             b => UPDATE 1
+             a: commit => COMMIT"
+        ));
+    });
+}
