@@ -12,15 +12,17 @@
 //! open a draft again, but at another log index, so it cannot revive the aborted one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Deref, Range};
 
+use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, wire_enum, wire_struct,
+    CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, Wire, wire_enum,
+    wire_struct,
 };
 use basalt_catalog::access::AccessOp;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::ddl::import::Import;
+use imbl::OrdMap;
 
 /// A ring entry that changes the state of drafts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,12 +137,41 @@ pub struct CommittedDraft {
     pub stamp: Timestamp,
 }
 
+/// The commit decisions by transaction. The map is persistent, because a migration has thousands of
+/// them, and each of its statements copies the registry and adds one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommittedDrafts(OrdMap<TransactionId, CommittedDraft>);
+
+impl CommittedDrafts {
+    pub fn to_map(&self) -> BTreeMap<TransactionId, CommittedDraft> {
+        self.0.iter().map(|(id, decision)| (*id, decision.clone())).collect()
+    }
+}
+
+impl Deref for CommittedDrafts {
+    type Target = OrdMap<TransactionId, CommittedDraft>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl Wire for CommittedDrafts {
+    fn write(&self, w: &mut Writer) {
+        self.to_map().write(w);
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<CommittedDrafts> {
+        let decisions: BTreeMap<TransactionId, CommittedDraft> = Wire::read(r)?;
+        Ok(CommittedDrafts(decisions.into_iter().collect()))
+    }
+}
+
 /// The open and the recently committed drafts of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DraftRegistry {
     pub open: BTreeMap<TransactionId, OpenDraft>,
-    /// Shared, because a migration has thousands of them, and each draft copies the registry.
-    pub committed: Arc<BTreeMap<TransactionId, CommittedDraft>>,
+    pub committed: CommittedDrafts,
     /// The highest version that was reserved for a table definition. No two definitions share a
     /// version, even if one of them is never committed.
     last_version: u64,
@@ -195,15 +226,14 @@ impl DraftRegistry {
         self.open.remove(&commit.transaction);
         let participants = commit.participants.clone();
         let committed = CommittedDraft { version, participants, stamp };
-        Arc::make_mut(&mut self.committed).insert(commit.transaction, committed);
+        self.committed.0.insert(commit.transaction, committed);
         version
     }
 
     /// Deletes the commit decisions of `transactions`.
     pub(crate) fn forget(&mut self, transactions: &[TransactionId]) {
-        let committed = Arc::make_mut(&mut self.committed);
         for transaction in transactions {
-            committed.remove(transaction);
+            self.committed.0.remove(transaction);
         }
     }
 }

@@ -96,7 +96,7 @@ impl State {
                 .map(|(group, _)| (group.id(), log_end(group)))
                 .collect(),
             catalog_schema: catalog.schema_version,
-            schema_commits: (*metadata.drafts.committed).clone(),
+            schema_commits: metadata.drafts.committed.to_map(),
             bucket_owners: owners.collect(),
             shard_schema,
             prepared,

@@ -134,6 +134,14 @@ impl Catalog {
     /// # Errors
     /// `42P07` for the first duplicate.
     pub(super) fn check_names(&self, change: &SchemaOp) -> SqlResult<()> {
+        let keeps_names = |new: &TableDef| {
+            self.tables.get(new.id).is_some_and(|old| {
+                old.schema == new.schema && super::tables::names(old).eq(super::tables::names(new))
+            })
+        };
+        if change.ops().iter().filter_map(SchemaOp::new_definition).all(|new| keeps_names(new)) {
+            return Ok(());
+        }
         // Copy only the relations that have one of the names, because the catalog may be large.
         let mut tables = Tables::default();
         for table in change.ops().iter().filter_map(SchemaOp::new_definition) {
