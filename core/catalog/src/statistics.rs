@@ -12,7 +12,7 @@ use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, TableId, Wire};
 use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, TableDef};
-use basalt_types::{Datum, SqlType, memcomparable};
+use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
 
 use crate::term_statistics::TermStatistics;
 
@@ -244,12 +244,26 @@ impl ColumnSample {
         }
     }
 
+    /// Adds one row's value, of which only the size in `bytes` is known.
+    pub fn add_size(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+        self.omitted += 1;
+    }
+
     /// Computes the statistics of the column `id` of type `ty`. The sample must not be empty.
     pub fn summarize(mut self, id: u32, ty: SqlType, population: Population) -> ColumnStatistics {
         let omitted = self.omitted as usize;
         let (size, not_null) = (self.size() as f64, self.values.len() + omitted);
         assert!(size > 0.0, "an empty sample has no statistics");
-        self.values.sort_by(|a, b| compare(ty, a, b));
+        if ty == SqlType::Jsonb {
+            // Each comparison would parse both documents.
+            self.values.sort_by_cached_key(|value| {
+                let mut key = Vec::new();
+                memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut key).ok().map(|()| key)
+            });
+        } else {
+            self.values.sort_by(|a, b| compare(ty, a, b));
+        }
         let groups: Vec<&[Datum]> =
             self.values.chunk_by(|a, b| compare(ty, a, b).is_eq()).collect();
         let null_fraction = f64::from(self.nulls) / size;

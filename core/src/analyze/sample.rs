@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
-use basalt_base::{BucketId, TableId, Timestamp, Wire};
+use basalt_base::{BucketId, SqlResult, TableId, Timestamp, Wire};
 use basalt_catalog::statistics::{ColumnSample, TableSample};
 use basalt_catalog::term_statistics::TermCounter;
 use basalt_exec::time_slice::SLICE_ROWS;
@@ -17,13 +17,15 @@ use basalt_shard::ShardReplica;
 use basalt_storage::cold::{ColdWait, ScanPlan};
 use basalt_storage::lsm::{Access, Pins};
 use basalt_types::schema::{ColumnIndex, TableRef};
-use basalt_types::{RowLayout, RowRef};
+use basalt_types::{Datum, RowLayout, RowRef};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::InstanceHandle;
 use crate::wait;
 
 const SAMPLE_ROWS: u64 = 10_000;
+/// The size in bytes above which a sampled value is not decoded.
+const DECODED_BYTES_MAX: usize = 32 << 10;
 /// The number of values in a sample, which bounds its memory for a wide table.
 const SAMPLE_VALUES_MAX: u64 = 200_000;
 /// The same for a sample that is sent to another instance, which must fit in one message.
@@ -241,9 +243,11 @@ impl Sampler {
         // The table can grow during the scan.
         let has_room = self.sampled_rows * self.columns.len() as u64 <= 2 * self.values_max;
         if let Some(row) = row.filter(|_| has_room && xxh3_64(key) <= self.threshold)
-            && let Ok(values) = RowRef::new(&self.layout, row).and_then(|row| row.datums())
+            && let Ok(row) = RowRef::new(&self.layout, row)
+            && let Ok(values) = decode_small_values(row)
         {
-            cost += values.len() + row.len() / 1_024;
+            let skipped: usize = (0..row.len()).filter_map(|at| size_if_large(row, at)).sum();
+            cost += values.len() + row.size().saturating_sub(skipped) / 1_024;
             self.sampled_rows += 1;
             for (key, hashes) in &mut self.prefixes {
                 let mut encoded = Writer::new();
@@ -254,12 +258,25 @@ impl Sampler {
             for (counter, value) in self.terms.iter_mut().zip(&values) {
                 cost += counter.add(value);
             }
-            for ((sample, column), value) in
-                self.columns.iter_mut().zip(&self.table.columns).zip(values)
-            {
-                sample.add(column.ty, value);
+            for (at, (sample, value)) in self.columns.iter_mut().zip(values).enumerate() {
+                match size_if_large(row, at) {
+                    Some(bytes) => sample.add_size(bytes),
+                    None => sample.add(self.table.columns[at].ty, value),
+                }
             }
         }
         cost
     }
+}
+
+/// Returns the size of the column `at` of `row`, if it is so large that statistics use nothing else.
+fn size_if_large(row: RowRef<'_>, at: usize) -> Option<usize> {
+    let value = if row.has_bytes(at) { row.raw(at).ok()? } else { None };
+    value.map(<[u8]>::len).filter(|bytes| *bytes > DECODED_BYTES_MAX)
+}
+
+/// Decodes `row`, with NULL in place of its [large](size_if_large) values.
+fn decode_small_values(row: RowRef<'_>) -> SqlResult<Vec<Datum>> {
+    let value = |at| if size_if_large(row, at).is_some() { Ok(Datum::Null) } else { row.datum(at) };
+    (0..row.len()).map(value).collect()
 }

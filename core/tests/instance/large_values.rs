@@ -162,6 +162,9 @@ fn scan_copies_no_large_value_that_it_does_not_use() {
     ] {
         session.expect(sql, expected);
     }
+    session.examine("analyze d");
+    let width = "select 'width ' || avg_width / 1000 from pg_stats where attname = 'a'";
+    session.expect(width, "width 219");
     let layout = basalt_types::RowLayout::from_types([basalt_types::SqlType::Text; 3], 0);
     let values = ["x".repeat(70_000), "kept".into(), "y".repeat(3_000)];
     let mut bytes = Vec::new();

@@ -36,6 +36,34 @@ fn distinct_values_are_extrapolated_only_if_the_sample_misses_some() {
 }
 
 #[test]
+fn sorting_a_sample_of_documents_parses_each_only_a_few_times() {
+    let steps_of = |work: &dyn Fn()| {
+        let steps = std::cell::Cell::new(0);
+        let meter = |usage: basalt_fiber::preemption::Usage| {
+            steps.set(steps.get() + usage.steps);
+            Ok::<(), ()>(())
+        };
+        basalt_fiber::preemption::metered(meter, work).unwrap();
+        steps.get()
+    };
+    let documents = || (0..1_000).map(|k| Datum::text(format!("{{\"a\": {}}}", k * 617 % 1_000)));
+    let once = steps_of(&|| {
+        for document in documents() {
+            let order = basalt_types::KeyOrder::ASCENDING;
+            basalt_types::memcomparable::encode(SqlType::Jsonb, &document, order, &mut Vec::new())
+                .unwrap();
+        }
+    });
+    let summarized = steps_of(&|| {
+        let mut sample = ColumnSample::default();
+        documents().for_each(|document| sample.add(SqlType::Jsonb, document));
+        let found = sample.summarize(1, SqlType::Jsonb, Population { rows: 1e3, coverage: 1.0 });
+        assert_eq!(found.histogram[63], Datum::text("{\"a\": 999}"));
+    });
+    assert!(once > 0 && summarized <= 4 * once, "{summarized} steps, and {once} to parse once");
+}
+
+#[test]
 fn noinherit_stops_privileges_but_not_membership() {
     let mut users = Users::default();
     let [ann, staff, readers] = [20_000, 20_001, 20_002].map(UserId);
