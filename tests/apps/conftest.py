@@ -47,18 +47,12 @@ def server_url(pytestconfig):
 
 @pytest.fixture
 def database(server_url, request):
-    """Yields a new database, which is named after the test.
-
-    It has the default isolation level, unless the test is marked `read_committed`.
-    """
+    """Yields a new database, which is named after the test."""
     url = urllib.parse.urlsplit(server_url)
     name = request.node.name
     with psycopg.connect(server_url, autocommit=True) as connection:
         # Synapse refuses to start in a database with another locale.
         locale = "TEMPLATE template0 LOCALE 'C'" if "synapse" in name else ""
         connection.execute(f"CREATE DATABASE {name} {locale}")
-        if request.node.get_closest_marker("read_committed"):
-            level = "default_transaction_isolation = 'read committed'"
-            connection.execute(f"ALTER DATABASE {name} SET {level}")
         yield Database(url.username, url.password or "", url.hostname, url.port, name)
         connection.execute(f"DROP DATABASE {name} WITH (FORCE)")

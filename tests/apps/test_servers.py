@@ -57,7 +57,6 @@ def test_kinto(database, tmp_path):
     assert database.value("SELECT count(*) FROM objects WHERE resource_name = 'record'") == 10
 
 
-@pytest.mark.read_committed
 def test_optuna(database, tmp_path):
     run_python("optuna", "optuna_study", database, tmp_path)
     assert database.value("SELECT count(*) FROM trials WHERE state = 'COMPLETE'") == 20
