@@ -18,7 +18,7 @@ pytestmark = pytest.mark.needs("pgbench", "pg_dump")
 SCRIPT = """\
 \\set aid random(1, 3000)
 \\set delta random(-5000, 5000)
-BEGIN ISOLATION LEVEL READ COMMITTED;
+BEGIN;
 UPDATE accounts SET balance = balance + :delta WHERE id = :aid;
 SELECT balance FROM accounts WHERE id = :aid;
 UPDATE branches SET balance = balance + :delta WHERE id = 1;
