@@ -144,6 +144,16 @@ pub trait CatalogFunctions {
         fresh
     }
 
+    /// Returns whether `SKIP LOCKED` may claim the row with the hash `row`. While a transaction is
+    /// replayed, it takes only the rows that it took before.
+    fn may_claim(&self, _row: u64) -> bool {
+        true
+    }
+
+    /// Records for a replay that `SKIP LOCKED` has claimed the row with this hash, or has begun to
+    /// search.
+    fn record_claim(&self, _row: Option<u64>) {}
+
     /// Returns the next [hidden key](crate::hidden_key) with bits from `random`, or `None` if there
     /// is no sequence of them.
     fn next_hidden_key(&self, _random: u128) -> Option<u128> {

@@ -231,3 +231,27 @@ fn a_block_with_a_cursor_says_why_it_is_not_replayed() {
         ));
     });
 }
+
+#[test]
+fn a_replayed_claim_takes_the_same_jobs() {
+    on_both(|cluster| {
+        let claim = "with c as (delete from job where id in (select id from job order by id limit 40 for update skip locked) returning id) select '<' || count(*) || '>' from c";
+        cluster.run(&format!(
+            "{ROWS}
+             c: create table job (id int primary key) => CREATE
+             c: insert into job select generate_series(11, 40); analyze job => ANALYZE
+             a: begin => BEGIN
+             a: {claim} => <30>
+             b: insert into job values (50) => INSERT 0 1
+             a: commit => COMMIT
+             c: select '<' || count(*) || '>' from basalt_stat_conflicts => <0>
+             a: begin; {SIGN}
+             a: {claim} => <1>
+             b: insert into job values (1), (60) => INSERT 0 2
+             {OVERWRITE}
+             a: commit => COMMIT
+             c: select '<' || sum(replays) || '>' from basalt_stat_conflicts => <1>
+             c: select '<' || sum(id) || '>' from job => <61>"
+        ));
+    });
+}

@@ -18,6 +18,7 @@ use basalt_plan::physical::{LockPhase, TOP_ROWS_MAX, TopN};
 use basalt_plan::{Physical, RowLock, TableAccess, WaitPolicy, layout_of};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::ExecContext;
 use crate::key_encoding;
@@ -105,6 +106,11 @@ impl<'p> LockRowsExec<'p> {
     /// false at the end of the input.
     fn fetch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
         if self.run.is_none() {
+            if let Some(functions) = context.eval.catalog
+                && self.tables.iter().any(LockedTable::skips_rows)
+            {
+                functions.record_claim(None);
+            }
             self.start_run(self.first_limit(context)?);
         }
         let run = self.run.as_mut().expect("the input was started");
@@ -160,6 +166,11 @@ impl<'p> LockRowsExec<'p> {
         for locked in self.tables {
             let Some(stored) = StoredRow::of(locked, row, context)? else { continue };
             let (StoredRow { table, bucket, key, .. }, locking) = (&stored, locked.locking);
+            if locked.skips_rows()
+                && context.eval.catalog.is_some_and(|functions| !functions.may_claim(stored.hash()))
+            {
+                return Ok(None);
+            }
             if let OwnChanges::After(command_id) = locked.own_changes
                 && context.reader.is_written_after(table, *bucket, key, command_id)?
             {
@@ -190,6 +201,12 @@ impl<'p> LockRowsExec<'p> {
         let mut output = Vec::with_capacity(rows.len());
         for row in rows {
             let status = self.lock(&row, context)?;
+            if let Some(functions) = context.eval.catalog.filter(|_| status.is_some()) {
+                for locked in self.tables.iter().filter(|locked| locked.skips_rows()) {
+                    let stored = StoredRow::of(locked, &row, context)?;
+                    functions.record_claim(stored.map(|stored| stored.hash()));
+                }
+            }
             if self.phase != LockPhase::Direct {
                 output.push(vec![status.map_or(Datum::Null, Datum::Bool)]);
             } else if status.is_some() {
@@ -347,6 +364,11 @@ impl<'p> StoredRow<'p> {
         let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
         let key = key_encoding::primary_key(table, &values)?;
         Ok(Some(StoredRow { table, bucket, key, values }))
+    }
+
+    /// Returns the hash by which a replay recognizes the row.
+    fn hash(&self) -> u64 {
+        xxh3_64_with_seed(&self.key, self.table.id.0.into())
     }
 
     /// Reads the row again, and returns whether the columns that `locked` lists are unchanged, or

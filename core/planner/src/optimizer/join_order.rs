@@ -79,12 +79,15 @@ pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Plann
     let leaves = graph.plan_inputs(search, driver_goal);
     graph.estimate_conditions(search);
     graph.rank_links();
+    let inputs = graph.inputs.iter_mut().enumerate();
+    let claims = inputs.map(|(at, input)| InputSet::from(has_claim(&mut input.plan)) << at).sum();
     let mut enumerator = Enumerator {
         search,
         graph: &graph,
         fraction,
         settings: search.estimator.catalog.planner_settings(),
         is_distributed: search.estimator.catalog.is_distributed(),
+        claims,
         paths: Vec::new(),
         lookups: leaves.iter().map(|_| BTreeMap::new()).collect(),
     };
@@ -115,6 +118,12 @@ pub fn plan_joins(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Plann
             Logical::Project { input, exprs: output.into_iter().zip(types).map(column).collect() };
     }
     Planned { estimate, is_ordered }
+}
+
+/// Returns whether `plan` claims rows with `SKIP LOCKED`.
+fn has_claim(plan: &mut Logical) -> bool {
+    matches!(plan, Logical::LockRows { tables, .. } if tables.iter().any(|of| of.skips_rows()))
+        || plan.inputs_mut().into_iter().any(has_claim)
 }
 
 fn position_of(columns: &[usize], id: usize) -> usize {
@@ -614,6 +623,8 @@ struct Enumerator<'a> {
     fraction: f64,
     settings: PlannerSettings,
     is_distributed: bool,
+    /// The inputs that claim rows with `SKIP LOCKED`.
+    claims: InputSet,
     paths: Vec<Path>,
     lookups: Lookups,
 }
@@ -844,6 +855,11 @@ impl Enumerator<'_> {
                 .penalized_unless(settings.enable_hashjoin),
             false => outer.nested_loop(inner, rows).penalized_unless(settings.enable_nestloop),
         };
+        // A scan of the queue beside its claim would conflict with every other worker.
+        let scans_queue = [0, 1]
+            .into_iter()
+            .any(|at| sides[at] & self.claims != 0 && graph.is_scan(sides[1 - at]));
+        let joined = joined.penalized_unless(!scans_queue);
         // Lookups give way to a hash table if there are too many, but a hash table has no way out
         // if its filter passes more rows than expected.
         let risk = match fraction.filter(|fraction| *fraction < 1.0) {
@@ -862,7 +878,8 @@ impl Enumerator<'_> {
         if is_better(0.0)
             && let Some(cost) = self.lookup_cost(step, sides[1], keyed.is_colocated(loci))
             && is_better(cost)
-            && (cost * margin < inner.total || outer.rows <= 1.0 && cost < cost::ALL_BUCKETS)
+            && (cost * margin < inner.total
+                || (outer.rows <= 1.0 || scans_queue) && cost < cost::ALL_BUCKETS)
         {
             let (estimate, locus) = (with_lookup(cost), keyed.lookup_locus(loci));
             return Path { inputs, estimate, locus, method: Method::Lookup { left } };

@@ -396,15 +396,15 @@ impl<E: Engine> Session<E> {
         self.check_may_run(&prepared).map_err(stop)?;
         let transaction = self.context.transaction.clone().expect("the block is open");
         let params = self.client.journal.params[step.params.clone()].to_vec();
-        transaction.draws.borrow_mut().drawn.clear();
-        transaction.draws.borrow_mut().recorded =
-            self.client.journal.draws[step.draws.clone()].to_vec();
+        let is_sent =
+            step.reply.as_ref().is_none_or(|at| self.client.offset_of(at.start).is_none());
+        let recorded = &self.client.journal.draws[step.draws.clone()];
+        transaction.draws.borrow_mut().repeat(recorded, is_sent);
         let mut rows = SpooledRows::new(&self.client.spools);
         let execution = execution(&self.context, &self.settings, &prepared, &params, &formats);
         let (result, mark) =
             execution::run_into(&mut self.client, &*self.engine, execution, &mut rows, true).await;
-        transaction.draws.borrow_mut().recorded.clear();
-        let draws = std::mem::take(&mut transaction.draws.borrow_mut().drawn).len();
+        let draws = transaction.draws.borrow_mut().end_repetition();
         if let Err(error) = &result
             && (is_incidental(error) || is_conflict(error))
         {

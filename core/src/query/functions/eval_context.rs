@@ -150,6 +150,15 @@ impl CatalogFunctions for CallContext<'_> {
         self.record_draw(DrawSource::Random, bits).cast_unsigned()
     }
 
+    fn may_claim(&self, row: u64) -> bool {
+        let transaction = self.statement.context.transaction.as_ref();
+        transaction.is_none_or(|own| own.draws.borrow().may_claim(row.cast_signed()))
+    }
+
+    fn record_claim(&self, row: Option<u64>) {
+        self.record_draw(DrawSource::Claim, row.map_or(0, u64::cast_signed));
+    }
+
     fn next_hidden_key(&self, random: u128) -> Option<u128> {
         self.statement.side_effects.random.next_hidden_key(random).or_else(|| {
             self.with_state(|state| {
