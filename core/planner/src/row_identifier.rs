@@ -10,7 +10,7 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::window::{WindowCall, WindowKind};
 use basalt_types::{Datum, SqlType};
 
-use crate::bind::SUBQUERY_PARAM;
+use crate::bind::{OUTER_PARAM, SUBQUERY_PARAM};
 
 /// The offsets of handles. The identifier of a row has an offset of at most `0x8000`, and
 /// PostgreSQL gives the highest offsets special meanings.
@@ -91,13 +91,27 @@ pub(crate) fn orders_identifiers(plan: &mut Logical) -> bool {
             .any(|call| call.aggregate.result == SqlType::Tid || is_sorted(&call.order)),
         _ => false,
     };
+    let reads_subquery = plan.inputs_mut().into_iter().any(appends_identifiers);
     for expr in plan.exprs_mut() {
-        expr.walk(&mut |part| is_ordered |= compares_identifiers(part));
+        expr.walk(&mut |part| is_ordered |= compares_identifiers(part, reads_subquery));
     }
     is_ordered || plan.inputs_mut().into_iter().any(orders_identifiers)
 }
 
-fn compares_identifiers(expr: &Expr) -> bool {
+/// Returns whether `plan` appends the identifiers that a correlated subquery finds to its rows.
+fn appends_identifiers(plan: &mut Logical) -> bool {
+    let Logical::Mark(mark) = plan else { return false };
+    matches!(mark.ty, SqlType::Tid | SqlType::TidArray) || appends_identifiers(&mut mark.input)
+}
+
+/// Returns whether `expr` compares the order of two rows' identifiers. `reads_subquery` is whether
+/// its columns include identifiers from a correlated subquery.
+fn compares_identifiers(expr: &Expr, reads_subquery: bool) -> bool {
+    let is_of_row = |operand: &Expr| match operand {
+        Expr::Call { function, .. } if **function == *ROW_IDENTIFIER => true,
+        Expr::Column { ty: SqlType::Tid, .. } => true,
+        _ => is_from_subquery(operand, reads_subquery),
+    };
     match expr {
         Expr::Compare { op: CompareOp::Eq | CompareOp::Ne, .. }
         | Expr::AnyArray { op: OperatorAction::Compare(CompareOp::Eq | CompareOp::Ne), .. } => {
@@ -111,18 +125,18 @@ fn compares_identifiers(expr: &Expr) -> bool {
     }
 }
 
-/// Returns whether `operand` has the identifiers of rows that the statement reads, in a subquery
-/// too. A constant or a parameter of the statement does not.
-fn is_of_row(operand: &Expr) -> bool {
-    let mut reads_rows = false;
+/// Returns whether `operand` has identifiers that a subquery has found, as opposed to a bound that
+/// the statement or its client supplies.
+fn is_from_subquery(operand: &Expr, reads_subquery: bool) -> bool {
+    let mut is_found = false;
     operand.walk(&mut |part| {
-        reads_rows |= match part {
-            Expr::Column { .. } => true,
-            Expr::Param { index, .. } => *index >= SUBQUERY_PARAM,
+        is_found |= match part {
+            Expr::Column { .. } => reads_subquery,
+            Expr::Param { index, .. } => (SUBQUERY_PARAM..OUTER_PARAM).contains(index),
             _ => false,
         }
     });
-    reads_rows && matches!(operand.ty(), SqlType::Tid | SqlType::TidArray)
+    is_found && matches!(operand.ty(), SqlType::Tid | SqlType::TidArray)
 }
 
 /// Returns the `0A000` error for a statement that orders the identifiers of the table `name`.
