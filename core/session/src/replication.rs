@@ -11,6 +11,7 @@ use basalt_pgwire::replication_command::{Command, SnapshotAction};
 use crate::client_stream::drive;
 use crate::engine::{Engine, ReplicationCall, Tag};
 use crate::message_loop::Session;
+use crate::replay::journal::Obstacle;
 use crate::replication_client::ReplicationClient;
 use crate::transaction_block::{BlockState, in_failed_block};
 use crate::{execution, exported_snapshot};
@@ -30,6 +31,10 @@ impl<E: Engine> Session<E> {
             }
             _ => SnapshotAction::Nothing,
         };
+        if action == SnapshotAction::Use {
+            // A replay would read a newer snapshot, whose changes the slot sends again.
+            self.client.journal.give_up(Obstacle::OtherStatement);
+        }
         self.slot_snapshot = (action == SnapshotAction::Export).then(|| self.engine.begin());
         let used = self.context.transaction.as_deref().filter(|_| action == SnapshotAction::Use);
         let exported = self.slot_snapshot.as_deref();

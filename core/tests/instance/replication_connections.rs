@@ -33,6 +33,17 @@ fn start_stream(world: &mut World) {
 }
 
 #[test]
+fn snapshot_of_a_slot_is_not_replaced_after_a_schema_change() {
+    let mut world = cluster();
+    let create = "CREATE_REPLICATION_SLOT s LOGICAL pgoutput (SNAPSHOT 'use')";
+    let begin = "begin read only isolation level repeatable read";
+    world.expect(1, STREAM, &[(begin, "BEGIN"), (create, "consistent_point")]);
+    let change = "truncate t; insert into t values (1, 'later')";
+    world.expect(0, SQL, &[(change, "INSERT 0 1")]);
+    world.expect(1, STREAM, &[("select body from t", "C40001")]);
+}
+
+#[test]
 fn commands_are_checked_against_the_connection_and_its_transaction() {
     let mut world = cluster();
     let create =
