@@ -495,20 +495,24 @@ impl ExprBuilder {
         typmod: i32,
         context: CastContext,
     ) -> SqlResult<Expr> {
-        let coerced = self.coerce_uncollated(expr, ty.uncollated(), typmod, context)?;
+        let coerced = self.coerce_value(expr, ty, typmod, context)?;
         Ok(collations::relabeled(coerced, ty.collation()))
     }
 
     /// Implements [`Self::coerce`], except that the result may have any collation.
-    fn coerce_uncollated(
+    fn coerce_value(
         &mut self,
         expr: Expr,
-        ty: SqlType,
+        target: SqlType,
         typmod: i32,
         context: CastContext,
     ) -> SqlResult<Expr> {
         let explicit = context == CastContext::Explicit;
-        let from = expr.ty().uncollated();
+        let (from, ty) = (expr.ty().uncollated(), target.uncollated());
+        // A cast yields the default collation itself, so that an expression has the same nodes in
+        // every database.
+        let default = target.collation().filter(|collation| collation.is_default());
+        let cast_type = ty.with_collation(default);
         let typed = match expr {
             expr @ (Expr::Constant { value: Datum::Text(_), .. } | Expr::Param { .. })
                 if from == SqlType::Unknown && ty.element().unwrap_or(ty).is_oid_alias() =>
@@ -543,12 +547,13 @@ impl ExprBuilder {
             Expr::Array { elements, .. } if from == SqlType::RecordArray && ty.has_rows() => {
                 return self.coerce_rows(elements, ty, context);
             }
-            expr => return Ok(self.cast_node(expr, ty, typmod, explicit)),
+            expr => return Ok(self.cast_node(expr, cast_type, typmod, explicit)),
         };
         if typmod < 0 || typed.typmod() == typmod {
             return Ok(typed);
         }
-        Ok(self.cast_node(typed, ty, typmod, explicit))
+        let typed = if default.is_some() { collations::relabeled(typed, default) } else { typed };
+        Ok(self.cast_node(typed, cast_type, typmod, explicit))
     }
 
     /// Builds a cast of `input` to `ty` with `typmod` (-1 for none). `explicit` marks a cast

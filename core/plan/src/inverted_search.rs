@@ -225,7 +225,7 @@ impl<'a> Searchable<'a> {
         ty: SqlType,
     ) -> Option<InvertedColumn> {
         let (indexed, cast_type) = match operand {
-            Expr::Cast { input, ty, .. } => (&**input, Some(*ty)),
+            Expr::Cast { input, ty, .. } => (&**input, Some(ty.uncollated())),
             operand => (operand, None),
         };
         let Expr::Column { index, .. } = indexed else { return None };

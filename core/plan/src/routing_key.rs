@@ -171,7 +171,7 @@ fn output_param(plan: &Physical, column: usize) -> Option<usize> {
 
 /// Removes the casts between types that are hashed alike, such as `integer` and `bigint`.
 fn without_casts(mut expr: &Expr) -> &Expr {
-    while let Expr::Cast { input, ty, .. } = expr
+    while let Expr::Cast { input, ty, .. } | Expr::Collate { input, ty, .. } = expr
         && ty.hashed_as().is_some()
         && ty.hashed_as() == input.ty().hashed_as()
     {

@@ -584,6 +584,7 @@ fn is_decidable(expr: &Expr) -> bool {
         }
         Expr::Compare { .. }
         | Expr::Cast { .. }
+        | Expr::Collate { .. }
         | Expr::And(_)
         | Expr::Or(_)
         | Expr::Not(_)

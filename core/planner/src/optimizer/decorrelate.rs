@@ -669,7 +669,7 @@ pub fn can_fail(expr: &Expr) -> bool {
             !(SAFE.contains(&&*function.name) || is_arithmetic && !expr.reads_columns())
         }
         Expr::Cast { input, ty, typmod, .. } => !matches!(
-            (input.ty(), *ty, *typmod),
+            (input.ty(), ty.uncollated(), *typmod),
             (_, Text, _)
                 | (Int2, Int4, _)
                 | (Float4, Float8, _)

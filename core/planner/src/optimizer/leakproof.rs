@@ -15,6 +15,7 @@ pub fn is_leakproof(expr: &Expr) -> bool {
     }
     let is_silent = match expr {
         Expr::Column { .. }
+        | Expr::Collate { .. }
         | Expr::Compare { .. }
         | Expr::And(_)
         | Expr::Or(_)
@@ -33,7 +34,7 @@ pub fn is_leakproof(expr: &Expr) -> bool {
 fn is_widening(from: SqlType, to: SqlType) -> bool {
     use SqlType::{Int2, Int4, Int8, Name, Numeric, Text, Varchar};
     matches!(
-        (from, to),
+        (from.uncollated(), to.uncollated()),
         (Int2, Int4) | (Int2 | Int4, Int8) | (Int2 | Int4 | Int8, Numeric) | (Varchar | Name, Text)
     )
 }

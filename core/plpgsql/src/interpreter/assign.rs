@@ -104,7 +104,11 @@ impl Interpreter<'_> {
             (value, SqlType::Composite(row)) if value.ty().is_row() => {
                 return self.cast_row(value, row);
             }
-            (Value::Plain(from, datum), ty) if from == ty || datum.is_null() => datum,
+            (Value::Plain(from, datum), ty)
+                if from.uncollated() == ty.uncollated() || datum.is_null() =>
+            {
+                datum
+            }
             (value, SqlType::Composite(row)) => {
                 let parsed = Value::Plain(to.ty, self.convert(&value, to.ty)?);
                 return self.cast_fields(parsed, row);

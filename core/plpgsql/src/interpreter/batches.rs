@@ -157,7 +157,7 @@ impl Interpreter<'_> {
                 self.is_plain(target)
                     && !self.program.variables[target.slot].is_not_null
                     && !ty.ty.is_row()
-                    && ty.ty == column.ty
+                    && ty.ty.uncollated() == column.ty.uncollated()
                     && (ty.typmod < 0 || ty.typmod == column.typmod)
             })
     }

@@ -218,7 +218,7 @@ impl<'a> Interpreter<'a> {
 
     fn set_parameters(&mut self, call: &FunctionCall<'_>) -> SqlResult<()> {
         let program = self.program;
-        self.collation = call.types.iter().find_map(|ty| ty.collation());
+        self.collation = call.types.iter().find_map(|ty| ty.declared_collation());
         let output_type = |at: usize| match (program.outputs.len(), call.result) {
             (2.., SqlType::Composite(row)) => row.shape().fields.get(at).map(|field| field.ty),
             (_, SqlType::Void) => None,

@@ -163,7 +163,7 @@ fn check_fields(
     mismatch: &str,
 ) -> SqlResult<()> {
     let is_different = |(a, b): &(&CompositeField, &CompositeField)| {
-        a.ty != b.ty && !(a.ty.is_row() && b.ty.is_row())
+        a.ty.uncollated() != b.ty.uncollated() && !(a.ty.is_row() && b.ty.is_row())
     };
     let detail = match given.iter().zip(expected).enumerate().find(|(_, pair)| is_different(pair)) {
         Some((at, (given, expected))) => format!(

@@ -82,7 +82,7 @@ impl LocaleOptions {
     ///
     /// # Errors
     /// `42809` for an unknown locale of the C library, `22023` for one with another encoding or for
-    /// an invalid ICU locale, and `42P17` if the options do not fit the provider.
+    /// a missing or invalid ICU locale, and `42P17` for an ICU locale with another provider.
     pub fn apply(&self, template: &DatabaseLocale) -> SqlResult<DatabaseLocale> {
         let mut locale = template.clone();
         locale.ctype = self.ctype.unwrap_or(locale.ctype);
@@ -98,16 +98,17 @@ impl LocaleOptions {
             locale.ctype = if is_ascii { Ctype::Ascii } else { Ctype::Unicode };
             locale.ctype_name = language(name, parsed);
         }
-        let invalid = |message| Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
         if !self.uses_icu.unwrap_or(template.icu_locale.is_some()) {
             if self.icu_locale.is_some() {
-                return invalid("ICU locale cannot be specified unless locale provider is ICU");
+                let message = "ICU locale cannot be specified unless locale provider is ICU";
+                return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
             }
             return Ok(DatabaseLocale { icu_locale: None, ..locale });
         }
         let given = self.icu_locale.as_deref().or(self.locale.as_deref()).map(Arc::<str>::from);
         let Some(id) = given.or_else(|| template.icu_locale.clone()) else {
-            return invalid("LOCALE or ICU_LOCALE must be specified");
+            let message = "LOCALE or ICU_LOCALE must be specified";
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         };
         icu::collator(&id)?;
         Ok(DatabaseLocale { icu_locale: Some(id), ..locale })

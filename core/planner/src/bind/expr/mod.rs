@@ -1021,7 +1021,9 @@ impl Binder<'_> {
             Expr::Array { elements, .. }
                 if is_list
                     && elements.len() > 1
-                    && elements.iter().all(|item| item.ty() == value.ty()) =>
+                    && elements
+                        .iter()
+                        .all(|item| item.ty().uncollated() == value.ty().uncollated()) =>
             {
                 self.exprs.in_list(value, elements, all)
             }
