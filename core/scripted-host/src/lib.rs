@@ -19,4 +19,4 @@ mod clients;
 mod inspection;
 mod world;
 
-pub use world::{EPOCH_US, MS, Node, NodeInput, World};
+pub use world::{EPOCH_US, MS, Node, NodeInput, World, disable_replays};

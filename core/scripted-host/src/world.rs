@@ -1,5 +1,6 @@
 //! The nodes, the event queue and the execution of effects.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -199,6 +200,7 @@ impl World {
                 wal_segment: 1 << 16,
                 catch_up_log: 0,
                 cold: ColdLimits::tiny(),
+                replay_bytes: REPLAY_BYTES.get(),
                 ..Limits::default()
             },
             times: Times::default(),
@@ -488,4 +490,16 @@ fn without_dropped(mut msg: Msg, drops: fn(&Body) -> bool) -> Option<Msg> {
     let has_urgent = !msg.items.iter().all(is_deferred);
     msg.items.retain(|item| has_urgent && is_deferred(item) || !drops(item));
     (!msg.items.is_empty()).then_some(msg)
+}
+
+thread_local! {
+    static REPLAY_BYTES: Cell<usize> = Cell::new(Limits::default().replay_bytes);
+}
+
+/// Makes the instances that this thread adds from now on neither replay blocks nor learn to reserve.
+///
+/// Their clients see each conflict and deadlock, as those of a block that cannot be replayed do. A
+/// test of the validation or of the locks needs that, because a replay would hide what they decide.
+pub fn disable_replays() {
+    REPLAY_BYTES.set(0);
 }

@@ -159,6 +159,7 @@ fn try_lock_assigns_each_job_to_one_worker() {
 
 #[test]
 fn deadlock_between_advisory_and_row_locks_is_detected() {
+    disable_replays();
     let (mut world, at) = three_clients(true);
     run_script(
         &mut world,

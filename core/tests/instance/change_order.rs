@@ -82,6 +82,7 @@ fn rows_of_a_published_table_cannot_exchange_keys() {
 
 #[test]
 fn transaction_fails_if_its_table_is_published_after_it_has_changed_keys() {
+    disable_replays();
     let mut session = with_slot();
     session.world.connect(0, OTHER);
     session.world.expect(0, OTHER, &[("begin; update t set u = u + 1", "UPDATE 2")]);

@@ -244,6 +244,7 @@ fn conflict_names_the_writer_or_the_flush_at_every_step_of_an_eviction() {
 /// Validation cannot read the disk, and must not assume that an uncached row was in an index range.
 #[test]
 fn index_range_conflicts_only_with_its_own_rows() {
+    disable_replays();
     let mut session = Session::new();
     session.load();
     change_limits(&mut session.world, |limits| limits.cold.cache = 0);

@@ -146,6 +146,7 @@ fn writes_during_the_statement_reach_the_index() {
 
 #[test]
 fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
+    disable_replays();
     for_each_table(&TABLES[..2], |world| {
         run_until_unfenced(world, DDL, CREATE);
         world.expect(0, IDLE, &[("begin; delete from t where id = 5", "DELETE 1")]);

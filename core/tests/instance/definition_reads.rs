@@ -82,6 +82,7 @@ fn an_old_snapshot_is_not_read_with_new_definitions() {
 
 #[test]
 fn a_definition_that_changes_during_the_first_statement_is_newer_than_its_rows() {
+    disable_replays();
     on_both(|cluster| {
         let mut old_reads = 0;
         for begin in ["begin", "begin read only"] {
@@ -163,6 +164,7 @@ fn replace_view_without_a(cluster: &mut Cluster) {
 
 #[test]
 fn a_committing_change_holds_the_tables_that_it_has_read() {
+    disable_replays();
     on_both(|cluster| {
         for (write, result, value) in [
             ("commit", "40001", 0),
@@ -210,6 +212,7 @@ fn a_lagging_instance_does_not_read_newer_rows_with_its_old_definitions() {
 
 #[test]
 fn a_lagging_instance_validates_its_definitions_with_the_catalog_of_the_leader() {
+    disable_replays();
     on_both(|cluster| {
         for (value, result) in [("(select n from shown)", "40001"), ("1", "COMMIT")] {
             prepare_view(cluster);
@@ -245,6 +248,7 @@ fn an_autocommit_statement_that_has_waited_uses_the_new_definitions() {
 
 #[test]
 fn a_catalog_change_during_a_large_commit_is_validated() {
+    disable_replays();
     let mut cluster = Cluster::one_replica_set();
     cluster.world.turn_time = MS;
     for (change, result, rows) in [
@@ -274,6 +278,7 @@ fn a_catalog_version_that_the_ring_has_lost_is_not_waited_for() {
 
 #[test]
 fn view_that_is_changed_back_while_the_snapshot_is_taken_conflicts() {
+    disable_replays();
     const CONN: ConnId = ConnId(1);
     let mut world = crate::world::replica_sets(2);
     let replace = |n: u32| format!("create or replace view setting as select {n} as n");

@@ -462,6 +462,7 @@ fn a_delegated_statement_has_the_modes_and_the_time_of_its_transaction() {
 
 #[test]
 fn a_transaction_depends_on_the_definitions_of_its_delegated_statements() {
+    disable_replays();
     const B: ConnId = ConnId(2);
     let schema = "create function indirect(n int) returns int language plpgsql as
         'begin insert into log values (twice(n)); return n; end'";

@@ -81,6 +81,7 @@ pub fn one_account_per_set(world: &World, count: usize) -> Vec<u32> {
 
 #[test]
 fn cross_shard_transaction_is_atomic() {
+    disable_replays();
     let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let ids = one_account_per_set(&world, 2);
@@ -368,6 +369,7 @@ pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
 /// buffered writes stay on the old owner, so the new owner would return the row unchanged.
 #[test]
 fn read_fails_after_bucket_with_own_writes_migrates() {
+    disable_replays();
     let mut world = replica_sets(2);
     let id = one_account_per_set(&world, 2)[0];
     let delete = format!("delete from account where id = {id}");
@@ -393,11 +395,13 @@ fn migrate_blind_write(sets: usize) {
 
 #[test]
 fn commit_fails_after_bucket_with_blind_writes_migrates() {
+    disable_replays();
     migrate_blind_write(1);
 }
 
 #[test]
 fn prepare_fails_after_bucket_with_blind_writes_migrates() {
+    disable_replays();
     migrate_blind_write(2);
 }
 
@@ -406,6 +410,7 @@ fn prepare_fails_after_bucket_with_blind_writes_migrates() {
 /// validation can reveal the move.
 #[test]
 fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_missed() {
+    disable_replays();
     let mut world = replica_sets(3);
     disable_draining(&mut world);
     let [_, deleted, other] = one_account_per_set(&world, 3)[..] else { unreachable!() };
@@ -758,6 +763,7 @@ fn pushed_down_fragments_give_correct_results() {
 /// returning no rows. All of the table's rows are newer than the snapshot.
 #[test]
 fn old_snapshot_does_not_see_rewritten_table_as_empty() {
+    disable_replays();
     let mut world = replica_sets(2);
     world.connect(1, B);
     let check = |world: &mut World, at: usize, conn: ConnId, sql: &str, expected: &str| {

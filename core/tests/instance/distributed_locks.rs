@@ -43,6 +43,7 @@ fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
 /// across replica sets is detected.
 #[test]
 fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
+    disable_replays();
     let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let ids = one_account_per_set(&world, 2);
@@ -96,6 +97,7 @@ fn row_lock_waits_and_deadlock_detection_span_replica_sets() {
 /// that lock its rows in the opposite order. With equal chances, one in 16 would lose four times.
 #[test]
 fn repeated_statement_gains_priority_in_deadlocks() {
+    disable_replays();
     let mut world = replica_sets(2);
     world.connect(1, B);
     let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
@@ -297,6 +299,7 @@ fn wait_for_in_doubt_row_times_out() {
 
 #[test]
 fn commit_fails_if_locked_rows_have_migrated() {
+    disable_replays();
     let mut world = replica_sets(2);
     let off = "alter system set governor_move_buckets = false";
     assert!(world.returns(0, A, off, "ALTER SYSTEM"));
@@ -560,10 +563,12 @@ fn overwrite_prepared_row(sets: usize) {
 
 #[test]
 fn unlocked_write_does_not_commit_over_a_prepared_one() {
+    disable_replays();
     overwrite_prepared_row(1);
 }
 
 #[test]
 fn unlocked_write_does_not_prepare_over_a_prepared_one() {
+    disable_replays();
     overwrite_prepared_row(2);
 }

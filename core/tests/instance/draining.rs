@@ -166,6 +166,7 @@ fn open_transaction_finishes_while_idle_sessions_are_closed() {
 
 #[test]
 fn transaction_that_outlasts_the_drain_is_aborted() {
+    disable_replays();
     let conn = ConnId(1);
     for (client, state) in [(0, "57P01"), (1, "40001")] {
         let mut world = cluster(1);

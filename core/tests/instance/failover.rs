@@ -285,6 +285,7 @@ fn in_flight_response_is_accepted_after_link_failure() {
 
 #[test]
 fn transaction_survives_a_connection_reset_but_not_a_lasting_link_failure() {
+    disable_replays();
     let (mut world, leader) = three_with_a_row();
     let other = (leader + 1) % 3;
     for (outage_ms, expected) in [(20, "COMMIT"), (500, "40001")] {
@@ -409,6 +410,7 @@ fn ddl_that_has_run_for_long_still_waits_until_it_is_applied() {
 
 #[test]
 fn conflict_does_not_call_a_write_committed_before_it_has_a_quorum() {
+    disable_replays();
     let ((mut world, leader), reader) = (three_with_a_row(), ConnId(8));
     world.connect(leader, reader);
     let begin = "begin isolation level serializable; select v from t; insert into t values (2, 2)";

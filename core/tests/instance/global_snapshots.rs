@@ -134,6 +134,7 @@ fn begin_on_pinned_snapshot(world: &mut World) {
 /// table.
 #[test]
 fn long_update_on_pinned_snapshot_terminates() {
+    disable_replays();
     let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";

@@ -79,6 +79,7 @@ fn a_reply_that_reveals_an_uncommitted_version_waits() {
 
 #[test]
 fn a_transaction_does_not_outlive_the_version_that_it_has_updated() {
+    disable_replays();
     let (mut world, at) = three_clients(true);
     replicate(&mut world, false);
     run_script(

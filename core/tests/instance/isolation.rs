@@ -180,6 +180,7 @@ fn choose_results(script: &str, chosen: usize) -> String {
 
 #[test]
 fn each_level_permits_only_its_own_anomalies() {
+    disable_replays();
     on_both(|cluster| {
         for level in ["read uncommitted", READ_COMMITTED, "repeatable read", SERIALIZABLE] {
             let may_fail_to_read = cluster.is_sharded && level == SERIALIZABLE;
@@ -273,6 +274,7 @@ fn the_level_comes_from_the_transaction_session_or_role_and_cannot_change_late()
 
 #[test]
 fn a_transaction_that_has_only_read_commits() {
+    disable_replays();
     on_both(|cluster| {
         for (level, second) in [("serializable, read only", "<20>"), (READ_COMMITTED, "<21>")] {
             let script = format!(
@@ -298,6 +300,7 @@ fn a_transaction_that_has_only_read_commits() {
 
 #[test]
 fn a_read_conflicts_only_with_changes_to_the_columns_that_it_used() {
+    disable_replays();
     on_both(|cluster| {
         cluster.run(
             "c: create table w (id int primary key, tax int, ytd int, k int) => CREATE TABLE
@@ -412,6 +415,7 @@ const CONSTRAINT_RACES: [&str; 7] = [
 
 #[test]
 fn constraints_hold_between_transactions_at_any_two_levels() {
+    disable_replays();
     on_both(|cluster| {
         cluster.run(
             "c: create table child (id int primary key, h int references h, \
@@ -471,6 +475,7 @@ fn a_long_statement_runs_again_if_its_locks_came_too_late() {
 
 #[test]
 fn read_committed_fails_only_if_it_loses_locks() {
+    disable_replays();
     let begin = "a: begin isolation level read committed => BEGIN";
     for (first, end) in [("select * from t", "COMMIT"), ("select * from t for update", "40001")] {
         let mut cluster = Cluster::one_replica_set();
@@ -514,6 +519,7 @@ fn read_committed_does_not_depend_on_tables_that_it_has_only_read() {
 /// rows to lock cannot overwrite such a lock.
 #[test]
 fn locks_hold_in_large_transactions() {
+    disable_replays();
     let mut cluster = Cluster::one_replica_set();
     let rows = "generate_series(1, 11000) n";
     cluster.run(&format!(

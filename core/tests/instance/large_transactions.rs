@@ -222,6 +222,7 @@ fn readers_do_not_wait_for_deferred_writes() {
 
 #[test]
 fn reader_that_retains_the_replaced_rows_loses_its_snapshot() {
+    disable_replays();
     const READER: ConnId = ConnId(77);
     let sleeping =
         "select 'sum=' || sum(v), count(pg_sleep(case id when 1 then 20 else 0 end)) from t";

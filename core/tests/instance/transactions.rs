@@ -157,6 +157,7 @@ fn point_reads_are_part_of_their_transaction() {
 /// read causes a conflict.
 #[test]
 fn phantoms_are_detected() {
+    disable_replays();
     for (query, row) in [
         ("select count(*) from t where id > 3", "4, 0"),
         ("select count(*) from t where id = 4", "4, 0"),
@@ -237,6 +238,7 @@ fn several_transactions_wait_for_a_row() {
 /// a waiting transaction.
 #[test]
 fn rollback_to_savepoint_unblocks_waiter_after_deadlock() {
+    disable_replays();
     run_local_and_forwarded(
         "a: begin => BEGIN
          a: savepoint s => SAVEPOINT
@@ -291,6 +293,7 @@ fn a_transaction_writes_many_rows() {
 
 #[test]
 fn deadlock_is_detected() {
+    disable_replays();
     run_local_and_forwarded(
         "a: begin => BEGIN
          b: begin => BEGIN
@@ -423,6 +426,7 @@ fn locked_rows_are_skipped() {
 
 #[test]
 fn share_locks_are_compatible_and_block_writers() {
+    disable_replays();
     run_local_and_forwarded(
         "a: begin => BEGIN
          a: select v from t where id = 1 for share => 10
@@ -595,6 +599,7 @@ fn the_statements_of_one_query_are_one_transaction() {
 /// lost with the leader.
 #[test]
 fn transaction_aborts_on_leader_failure() {
+    disable_replays();
     let (mut world, at) = three_clients(true);
     run_script(
         &mut world,
@@ -619,6 +624,7 @@ fn transaction_aborts_on_leader_failure() {
 /// instance has regained the leadership.
 #[test]
 fn delayed_statement_does_not_commit_a_partial_transaction() {
+    disable_replays();
     for (more, answer) in [("update t set v = 2 where id = 2", "UPDATE 1"), ("select 1", "1")] {
         let (mut world, at) = three_clients(true);
         let [client, other, leader] = at;
@@ -871,6 +877,7 @@ fn cursor_at_read_committed_never_sees_commits_after_its_declare() {
 
 #[test]
 fn search_for_children_conflicts_only_with_rows_that_reference_the_key() {
+    disable_replays();
     // Deleting a row of `t` scans `job`, which has no index on `worker`.
     let setup = "c: create table job (id int primary key, worker int references t on delete set null) => CREATE
          c: create function pass() returns trigger language plpgsql as 'begin return new; end' => CREATE
