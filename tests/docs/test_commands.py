@@ -68,6 +68,8 @@ def run(command, directory):
         "README.md",
         "docs/tutorial.md",
         "docs/cluster/cold-tables.md",
+        "docs/recipes/changing-a-large-table.md",
+        "docs/recipes/tenant-schema.md",
         "docs/sql/partitioning.md",
         "docs/sql/reading-the-past.md",
         "docs/sql/row-expiry.md",
