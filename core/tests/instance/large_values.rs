@@ -14,24 +14,16 @@ const INTACT: &str = "select count(*) || ' intact, ' || sum(views) || ' views' f
 
 /// Runs `sql`, and returns the size of the entries that it adds to the logs of all replicas.
 fn logged_bytes(session: &mut Session, sql: &str) -> usize {
-    let mut groups = Vec::new();
-    for at in 0..session.world.nodes.len() {
-        groups.push(
-            session
-                .world
-                .state(at, |state| state.replicas.shard.as_ref().unwrap().group.last_index()),
-        );
-    }
+    let total = |world: &World| -> usize {
+        let logged = |state: &State| {
+            state.replicas.shard.as_ref().unwrap().group.node().log_bytes_after_snapshot()
+        };
+        (0..world.nodes.len()).map(|at| world.state(at, logged)).sum()
+    };
+    let before = total(&session.world);
     session.examine(sql);
     session.world.run(Duration::from_millis(300));
-    let added = groups.into_iter().enumerate().map(|(at, before)| {
-        session.world.state(at, |state| {
-            let group = &state.replicas.shard.as_ref().unwrap().group;
-            let indexes = (before.0 + 1..=group.last_index().0).map(basalt_base::LogIndex);
-            indexes.map(|index| group.node().entry(index).unwrap().data.len()).sum::<usize>()
-        })
-    });
-    added.sum()
+    total(&session.world) - before
 }
 
 /// Asserts that every replica has the same rows as the other replicas of its set.
