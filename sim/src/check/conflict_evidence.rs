@@ -79,6 +79,8 @@ impl LoggedWrites {
     /// Returns whether the transaction that `error` names, if any, has written the named key.
     pub fn confirms(&self, error: &str) -> bool {
         let Some((_, name)) = error.split_once(" by a transaction that ") else { return true };
+        // Further lines of the detail describe the statements and the replay.
+        let name = name.lines().next().unwrap_or_default();
         // The log entry is the same, whether or not it has reached a quorum.
         let name = name.replace("is committing at", "committed at");
         let id = named_row(error).and_then(|(_, key)| key?.parse::<i32>().ok());
