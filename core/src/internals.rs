@@ -10,7 +10,9 @@ pub use crate::atomic_file::FileFraming;
 pub use crate::backup_service::applier::{Applier, Converter};
 pub use crate::backup_service::importer::has_outdated_keys;
 pub use crate::backup_service::stream::{Row, Rows, Shape};
-pub use crate::ddl::message::{DraftRequest, SequenceOperation, SequenceRequest};
+pub use crate::ddl::message::{
+    DraftRequest, DraftStatus, OnlineReport, SequenceOperation, SequenceRequest, SourceRequest,
+};
 pub use crate::deadline::{LeaderDeadline, WaitAllowance};
 pub use crate::errors::outcome_unknown;
 pub use crate::feed::message::FeedRequest;

@@ -148,8 +148,8 @@ impl StatementFiber<'_> {
     }
 }
 
-/// Returns the position of a write whose key already has a row in a cold table, or among the writes
-/// of the transaction `id`, if there is any. Nothing else may write to the tables meanwhile.
+/// Returns the position of the first write whose key already has a row in a cold table, or among the
+/// writes of the transaction `id`. Nothing else may write to the tables meanwhile.
 pub async fn find_existing(
     instance: &InstanceHandle,
     id: TransactionId,
@@ -164,20 +164,23 @@ pub async fn find_existing(
             let own = state.transactions.writes_of(id).and_then(|own| own.built_store());
             for (at, write) in batch.take(CONCURRENT_READS) {
                 let RowWrite { table, bucket, ref key, .. } = *write;
-                if own.is_some_and(|own| own.get(table, bucket, key, Timestamp::MAX).is_some()) {
-                    return Ok(Some(at));
-                }
+                let mut exists =
+                    own.is_some_and(|own| own.get(table, bucket, key, Timestamp::MAX).is_some());
                 let spilled = own.and_then(|own| own.spilled_writes(table));
                 match spilled.map(|spilled| spilled.get(bucket, key, Timestamp::MAX)) {
-                    Some(Ok(Some(_))) => return Ok(Some(at)),
+                    Some(Ok(row)) => exists |= row.is_some(),
                     Some(Err(more)) => wait.absorb(more),
-                    _ => {}
+                    None => {}
                 }
                 let reader = store.cold_reader(table, Timestamp::MAX, Access::Background);
                 match reader.and_then(Result::ok).map(|cold| cold.get(bucket, key)) {
-                    Some(Ok(seen)) if seen.row.is_some() => return Ok(Some(at)),
+                    Some(Ok(seen)) => exists |= seen.row.is_some(),
                     Some(Err(more)) => wait.absorb(more),
-                    _ => {}
+                    None => {}
+                }
+                // A key that is still on disk may precede this one.
+                if exists && wait.reads() == 0 {
+                    return Ok(Some(at));
                 }
             }
         }

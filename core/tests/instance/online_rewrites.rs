@@ -92,6 +92,7 @@ fn assert_intact(world: &mut World) {
 fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
     for sets in [1, 3] {
         let (mut world, mut writes) = (cluster_with(sets, 1, "distributed by (id)"), 0);
+        world.expect(0, DDL, &[("create index by_tenant on t (tenant)", "CREATE INDEX")]);
         // The rows do not fit in one batch, so the change also catches up during its scan.
         change_limits(&mut world, |limits| limits.statement_memory = 1 << 20);
         for change in [
@@ -105,6 +106,7 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
             "alter table t set access method memtx",
             "alter table t distributed globally",
             "alter table t distributed by (id)",
+            "alter index by_tenant set (global)",
         ] {
             let rows_changed = change_under_load(&mut world, change, &mut writes, |_| {});
             assert!(!world.received(0, DDL, "ERROR"), "{change}: {:?}", world.response(0, DDL));

@@ -10,6 +10,7 @@ use basalt_cluster::activity::{
     RequestedRowLock, RoutingCounters, StatementWait, WaitEvent,
 };
 use basalt_cluster::history::{HistoryLimit, HistoryStart, TableHistory};
+use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
 use basalt_consensus::raft;
 use basalt_exec::{FirstRows, KeyRange, RowOrder, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
@@ -27,8 +28,9 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use basalt_core::internals::{
-    AdvisoryRequest, ApplyBatch, Claim, ClaimReport, DraftRequest, FeedRequest, FragmentResponse,
-    Incarnation, OnLockConflict, OneRoundOffer, Registration, SequenceOperation, SequenceRequest,
+    AdvisoryRequest, ApplyBatch, Claim, ClaimReport, DraftRequest, DraftStatus, FeedRequest,
+    FragmentResponse, Incarnation, OnLockConflict, OneRoundOffer, OnlineReport, Registration,
+    SequenceOperation, SequenceRequest, SourceRequest,
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
@@ -131,7 +133,16 @@ fn activity() -> ResponseKind {
         scans: [((TableId(16_384), None), Default::default())].into(),
         table_locks: Vec::new(),
         migrations: Vec::new(),
-        rewrites: Vec::new(),
+        rewrites: vec![RewriteProgress {
+            pid: 7,
+            database: DatabaseId::DEFAULT,
+            table: TableId(16_384),
+            phase: RewritePhase::CatchingUp,
+            started: 5,
+            rows_total: 9,
+            rows_copied: 8,
+            rows_changed: 2,
+        }],
         in_doubt: Vec::new(),
         expiry: Default::default(),
         history: [(TableId(16_384), history)].into(),
@@ -210,6 +221,7 @@ fn claims() -> ClaimReport {
 
 /// Returns an example of every variant of `ShardRequest`.
 fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
+    let source = |request| ShardRequest::Draft(DraftRequest::Source { transaction, request });
     use basalt_core::message::OutcomeNotice;
     let (id, buckets, other) = (transaction.id, vec![BucketId(7)], GroupId(2));
     let lookup = |kind| Lookup { table: TableId(9), version: CatalogVersion(3), kind };
@@ -291,6 +303,14 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
             transaction,
             writes: basalt_types::write_block::WriteBlock::of(&arrival.rows),
         }),
+        ShardRequest::Draft(DraftRequest::Patch {
+            transaction,
+            writes: basalt_types::write_block::WriteBlock::of(&arrival.rows),
+        }),
+        source(SourceRequest::Measure { tables: vec![TableId(9)] }),
+        source(SourceRequest::Advance { table: TableId(9), round: 2 }),
+        source(SourceRequest::Rows { table: TableId(9), after: Some((BucketId(3), vec![1])) }),
+        source(SourceRequest::Changes { table: TableId(9), after: None, until: None }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
         ShardRequest::Outcomes(vec![OutcomeNotice::End {
             transaction: id,
@@ -565,6 +585,10 @@ fn every_body_round_trips() {
     round_trip(Body::Response(Response { id: 6, kind: activity() }));
     round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Locked(true) }));
     round_trip(Body::Response(Response { id: 6, kind: table_sample() }));
+    let (sizes, rows) = (vec![(9, 900)], vec![Bytes::from_static(b"row")]);
+    let online = Some(Box::new(OnlineReport { sizes, rows, ..OnlineReport::default() }));
+    let kind = ResponseKind::Draft(DraftStatus { online, ..DraftStatus::default() });
+    round_trip(Body::Response(Response { id: 6, kind }));
     let kind = ResponseKind::SequenceValues(vec![7, -1]);
     round_trip(Body::Response(Response { id: 6, kind }));
     let kind = ResponseKind::RowsLocked(vec![true, false]);
