@@ -26,6 +26,7 @@
 use std::rc::Rc;
 
 use basalt_ast::{self as ast, Operator};
+use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CompareOp, Expr};
@@ -172,6 +173,12 @@ impl Binder<'_> {
         if at.is_default {
             let message = "cannot use subquery in DEFAULT expression";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        // Each mark is a level of the plan, even if its subquery has no relation.
+        if at.marks.len() >= RELATIONS_MAX {
+            let hint = format!("A clause has at most {RELATIONS_MAX} correlated subqueries.");
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+                .with_hint(hint));
         }
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
         self.outer.push(OuterScope { aggregates: Some(Vec::new()), ..OuterScope::new(at.scope) });
