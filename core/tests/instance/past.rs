@@ -19,6 +19,11 @@ fn begin_at(at: u64) -> String {
     )
 }
 
+/// Returns a time before the next statement, which can commit without any time passing.
+fn just_before(world: &World) -> u64 {
+    world.now - MS
+}
+
 /// Asserts that the response to `query`, as of the time `at`, contains `text`.
 fn assert_past(world: &mut World, node: usize, at: u64, query: &str, text: &str) {
     let sql = format!("{}; {query}", begin_at(at));
@@ -37,7 +42,7 @@ fn with_accounts(mut world: World) -> World {
 fn rows_that_were_deleted_ten_minutes_ago_are_read_until_the_retention_ends() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[("alter system set history_retention = 630", "ALTER SYSTEM")]);
-    let before = world.now;
+    let before = just_before(&world);
     world.expect(1, A, &[("delete from account where id > 10", "DELETE 990")]);
     world.run(Duration::from_mins(10));
     (0..3).for_each(|node| assert_past(&mut world, node, before, TOTAL, "<1000 100000>"));
@@ -73,7 +78,7 @@ fn distributed_commit_is_whole_at_every_time() {
 #[test]
 fn history_survives_a_failover_but_not_a_restart() {
     let mut world = with_accounts(three_instances());
-    let (before, old) = (world.now, world.leaders(GroupId(1))[0]);
+    let (before, old) = (just_before(&world), world.leaders(GroupId(1))[0]);
     let other = (old + 1) % 3;
     world.expect(0, A, &[("delete from account", "DELETE 1000")]);
     world.connect(other, B);
@@ -95,11 +100,11 @@ fn history_survives_a_failover_but_not_a_restart() {
 fn moved_bucket_ends_the_history_of_its_tables() {
     let mut world = replica_sets(2);
     let id = accounts_in(&world, 1).next().unwrap();
-    let before = world.now;
+    let before = just_before(&world);
     world.expect(0, A, &[("update account set balance = 1", "UPDATE 1000")]);
     move_bucket(&mut world, bucket_of(id), GroupId(2));
     assert_past(&mut world, 0, before, TOTAL, "moved to another replica set");
-    let after = world.now;
+    let after = just_before(&world);
     world.expect(0, A, &[("delete from account", "DELETE 1000")]);
     assert_past(&mut world, 0, after, TOTAL, "<1000 1000>");
 }
@@ -110,7 +115,7 @@ fn busy_table_loses_its_history_to_the_memory_limit_and_a_quiet_one_does_not() {
     change_limits(&mut world, |limits| limits.memory = 64 << 20);
     let create = "create table busy as select g as id, repeat('x', 10000) as v from generate_series(1, 100) g";
     world.expect(0, A, &[(create, "SELECT 100")]);
-    let before = world.now;
+    let before = just_before(&world);
     world.expect(0, A, &[("delete from account", "DELETE 1000")]);
     (0..6).for_each(|_| world.expect(0, A, &[("update busy set id = id + 1", "UPDATE 100")]));
     let bytes = world.state(0, |s| s.replicas.shard.as_ref().unwrap().store.old_versions.bytes());
@@ -146,7 +151,7 @@ fn many_old_versions_are_loaded_in_several_turns() {
     let mut world = replica_sets(1);
     let insert = "insert into account select g, 'o', 100 from generate_series(1001, 20000) g";
     world.expect(0, A, &[(insert, "INSERT 0 19000")]);
-    let before = world.now;
+    let before = just_before(&world);
     world.expect(0, A, &[("delete from account", "DELETE 20000"), (&begin_at(before), "BEGIN")]);
     let last = "select concat('<', id, '>') from account order by account.id desc limit 1";
     world.expect(0, A, &[(TOTAL, "<20000 2000000>"), (last, "<20000>"), ("commit", "COMMIT")]);
