@@ -69,6 +69,14 @@ pub trait RoutineEngine: StatementEngine {
     /// of the definitions that it has read has changed.
     fn read_definitions(&self, context: &SessionContext, reads: &DefinitionReads) -> SqlResult<()>;
 
+    /// Checks that the relations of `prepared` may be read as of `past`.
+    fn check_past(
+        &self,
+        database: DatabaseId,
+        prepared: &Prepared,
+        past: &basalt_session::PastSnapshot,
+    ) -> SqlResult<()>;
+
     fn instance_id(&self) -> InstanceId;
 
     /// Returns the replica set of this instance.

@@ -61,6 +61,7 @@ impl RoutineContext<'_> {
         rows: &mut dyn RowSink,
         copy: Option<&mut CopyEvents>,
     ) -> SqlResult<Tag> {
+        self.check_past(prepared)?;
         if let Some(copy) = copy {
             let (mut snapshot, is_last) = (copy.snapshot.take(), copy.is_last);
             let mut batch = |routine_context: &mut Self| {
@@ -316,12 +317,23 @@ impl RoutineContext<'_> {
             .sole_expression()
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
         self.read_definitions(&query.access.relations.definition_reads)?;
+        self.check_past(query)?;
         if query.procedural.is_some() {
             return self.with_snapshot(None, &mut |routine_context| {
                 routine_context.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
             });
         }
         self.with_eval(query, params, |eval| expr.eval(&NoRow, &eval))
+    }
+
+    /// Checks the relations of `prepared` if the transaction reads the past. The engine does not
+    /// learn of the views in a statement that is evaluated here.
+    #[inline]
+    fn check_past(&self, prepared: &Prepared) -> SqlResult<()> {
+        match self.context.transaction.as_ref().and_then(|own| own.past()) {
+            Some(past) => self.engine.check_past(self.context.database, prepared, past),
+            None => Ok(()),
+        }
     }
 
     /// Evaluates expressions of `prepared` that neither have side effects nor call user code.

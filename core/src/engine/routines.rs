@@ -15,11 +15,12 @@ use basalt_expr::function::Function;
 use basalt_expr::{CatalogFunctions, EvalContext};
 use basalt_fiber::StackPool;
 use basalt_fiber::preemption::{Reservation, Usage};
+use basalt_plan::Prepared;
 use basalt_plan::definition_reads::DefinitionReads;
 use basalt_routine::{BuiltInFunctions, Evaluation, RoutineEngine, Routines, TurnUsage, payload};
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono, Rng, Spawner};
-use basalt_session::{BatchResult, BoundStatement, Call, Interrupt, SessionContext};
+use basalt_session::{BatchResult, BoundStatement, Call, Interrupt, PastSnapshot, SessionContext};
 use basalt_types::Datum;
 
 use super::{InstanceEngine, run_batch};
@@ -35,6 +36,7 @@ use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::commit::definitions;
+use crate::txn::snapshots::past_snapshot;
 
 /// The number of fibers that are reserved for statements, which routines may be waiting for.
 const STATEMENT_FIBERS: usize = FIBERS_MAX / 8;
@@ -75,6 +77,15 @@ impl RoutineEngine for InstanceEngine {
 
     fn read_definitions(&self, context: &SessionContext, reads: &DefinitionReads) -> SqlResult<()> {
         definitions::read_definitions(&self.instance.borrow().replicas, context, reads)
+    }
+
+    fn check_past(
+        &self,
+        database: DatabaseId,
+        prepared: &Prepared,
+        past: &PastSnapshot,
+    ) -> SqlResult<()> {
+        past_snapshot::check(&self.instance.borrow().replicas, database, prepared, past)
     }
 
     fn instance_id(&self) -> InstanceId {

@@ -21,6 +21,10 @@ pub async fn execute(
     interrupt: &Interrupt,
 ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
     let Some(transaction) = context.transaction.as_deref() else { return Ok(Some(Vec::new())) };
+    // A statement may first have to load the past of its tables.
+    if transaction.past().is_some() {
+        return Ok(Some(Vec::new()));
+    }
     let is_for_mirror = |BoundStatement { prepared, params }: &BoundStatement| {
         let side_effects = &SideEffects::default();
         let statement = Statement { prepared, params, context, side_effects, receipt: None };

@@ -305,6 +305,9 @@ async fn lock_reads(
     let Some(mode) = TableLockMode::from_keywords(keywords) else {
         return Err(SqlError::new(SqlState::SyntaxError, format!("invalid lock mode {keywords}")));
     };
+    if frontend.context().transaction.as_ref().is_some_and(|own| own.past().is_some()) {
+        return Err(SqlError::unsupported("locking a table as of a past time"));
+    }
     let timeout = frontend.context().settings.borrow().timeouts().lock;
     let wait = if waits { LockWait::AtMost(timeout) } else { LockWait::NoWait };
     for table in &prepared.access.relations.reads {

@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{
-    GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
+    DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::HISTORY_SETTING;
 use basalt_cluster::history::{self, TableHistory};
 use basalt_cluster::parameters::{HISTORY_MEMORY_PERCENT, HISTORY_RETENTION};
+use basalt_plan::Prepared;
 use basalt_runtime::memory::MemoryDemand;
 use basalt_session::{Call, Interrupt, PastSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
@@ -27,6 +28,7 @@ use basalt_storage::version_log::LogPosition;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest, call_expecting_done};
 use crate::message::ShardRequest;
+use crate::replicas::Replicas;
 use crate::replicas::definition_stamps::DefinitionStamps;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
@@ -74,16 +76,16 @@ pub async fn begin(
     Ok(())
 }
 
-/// Returns the relations of the statement of `call` that are new to its transaction.
-fn unloaded(call: &Call<'_>, past: &PastSnapshot) -> Vec<TableId> {
-    let (reads, loaded) = (&call.prepared.access.relations.reads, past.loaded.borrow());
+/// Returns the relations of `prepared` that are new to the transaction.
+fn unloaded(prepared: &Prepared, past: &PastSnapshot) -> Vec<TableId> {
+    let (reads, loaded) = (&prepared.access.relations.reads, past.loaded.borrow());
     reads.iter().copied().filter(|id| *id >= TableId::FIRST_USER && !loaded.contains(id)).collect()
 }
 
 /// Returns whether the statement of `call` must wait for [`load`].
 #[cold]
 pub fn needs_loading(call: &Call<'_>, past: &PastSnapshot) -> bool {
-    call.prepared.access.effects.exports_snapshot || !unloaded(call, past).is_empty()
+    call.prepared.access.effects.exports_snapshot || !unloaded(call.prepared, past).is_empty()
 }
 
 /// Makes the relations of the statement of `call` readable as of `past`.
@@ -99,17 +101,24 @@ pub async fn load(
         return Err(SqlError::unsupported("exporting a snapshot of the past")
             .with_hint("Begin the other transactions as of the same timestamp."));
     }
-    let tables = unloaded(call, past);
-    {
-        let replicas = &instance.borrow().replicas;
-        let catalog = replicas.committed_catalog(call.context.database)?;
-        let stamps = &replicas.ring.as_ref().ok_or_else(transaction_lost)?.definition_stamps;
-        tables.iter().try_for_each(|id| check_relation(&catalog, stamps, past, *id))?;
-    }
+    check(&instance.borrow().replicas, call.context.database, call.prepared, past)?;
+    let tables = unloaded(call.prepared, past);
     let transaction = call.context.transaction.as_deref().expect("it reads the past");
     call_leaders(instance, transaction, past.stamp, tables.clone(), call.interrupt).await?;
     past.loaded.borrow_mut().extend(tables);
     Ok(())
+}
+
+/// Applies [`check_relation`] to the relations of `prepared` that are new to the transaction.
+pub fn check(
+    replicas: &Replicas,
+    database: DatabaseId,
+    prepared: &Prepared,
+    past: &PastSnapshot,
+) -> SqlResult<()> {
+    let catalog = replicas.committed_catalog(database)?;
+    let stamps = &replicas.ring.as_ref().ok_or_else(transaction_lost)?.definition_stamps;
+    unloaded(prepared, past).iter().try_for_each(|id| check_relation(&catalog, stamps, past, *id))
 }
 
 /// Checks that the relation `id` may be read as of `past`, and had its definition then.
