@@ -120,7 +120,10 @@ impl State {
         let (table, _, key) = key;
         let Some(shard) = &self.replicas.shard else { return (*table, None) };
         let indexed = shard.store.table(*table).and_then(|table| table.indexed_table());
-        (indexed.unwrap_or(*table), shard.recent_writers.find(*table, key, Timestamp::MAX))
+        (
+            indexed.unwrap_or(*table),
+            shard.recent_writers.find(*table, key.as_slice(), Timestamp::MAX),
+        )
     }
 
     /// Returns the deadlock `error` of the session `pid` with the table of the row `key`, for which
