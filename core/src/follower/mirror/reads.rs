@@ -192,7 +192,10 @@ impl State {
         }
         let at = self.mirror_snapshot(statement, arrival)?;
         let result = match &statement.prepared.plan {
-            Plan::Point(plan) if statement.serializable_transaction().is_none() => {
+            Plan::Point(plan)
+                if statement.serializable_transaction().is_none()
+                    && statement.prepared.analyze.is_none() =>
+            {
                 let (ring, mirror) =
                     (self.replicas.ring.as_ref()?, self.replicas.following_mirror());
                 let reader = StoreReader::new(mirror, &ring.state, UserId(0), &[], at);

@@ -202,8 +202,9 @@ impl State {
         let Ok(pinned) = self.begin_query(statement, snapshot) else { return Poll::Pending };
         let has_prepared =
             self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
+        let is_plain = statement.prepared.analyze.is_none();
         let result = match &statement.prepared.plan {
-            Plan::Point(plan) if pinned.is_some() || !has_prepared => {
+            Plan::Point(plan) if is_plain && (pinned.is_some() || !has_prepared) => {
                 let at = pinned.unwrap_or(Timestamp::MAX);
                 let Some((result, _)) = point_query::point(
                     &self.replicas,

@@ -71,6 +71,7 @@ impl State {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
         let touches = &call.prepared.access;
         match &call.context.transaction {
+            _ if call.prepared.analyze.is_some() => None,
             _ if is_row_in_doubt(&self.replicas, &mut self.query, plan, call.params) => None,
             _ if basalt_runtime::buggify!("statement: a point read takes the general path") => None,
             None => point(&self.replicas, &mut self.query, plan, call.params, Timestamp::MAX, sink),
