@@ -146,6 +146,7 @@ FUNCTIONS = """
     SELECT proname, oidvectortypes(proargtypes), prokind, coalesce(aggkind = 'o', false)
     FROM pg_proc LEFT JOIN pg_aggregate ON aggfnoid = oid
     WHERE prorettype::regtype::text !~ 'trigger' AND 'internal'::regtype <> ALL (proargtypes::oid[])
+        AND pronamespace <> 'cron'::regnamespace -- The script of pg_cron creates these.
 """
 # The type that a call passes for each pseudo-type.
 ACTUAL_TYPES = {"anyarray": "int[]", "anycompatiblearray": "int[]", "anyenum": "mood"}

@@ -76,6 +76,7 @@ def connect(cluster, request):
 
 def test_classes_select_statements_also_inside_routines(connect):
     session = connect("pgaudit.log = 'all, -misc'")
+    block = "FOR r IN TABLE note LOOP END LOOP; EXECUTE 'DELETE FROM note';"
     for statement, expected in {
         "SELECT count(*) FROM account": ["1 READ SELECT"],
         "SET work_mem = '1MB'": [],
@@ -87,7 +88,7 @@ def test_classes_select_statements_also_inside_routines(connect):
         "PREPARE wipe AS DELETE FROM note": [],
         "EXECUTE wipe": ["1 WRITE DELETE"],
         "SELECT erase(1)": ["1 READ SELECT", "1 FUNCTION EXECUTE public.erase", "2 WRITE DELETE"],
-        "DO $$ DECLARE r record; BEGIN FOR r IN TABLE note LOOP END LOOP; EXECUTE 'DELETE FROM note'; END $$": [
+        f"DO $$ DECLARE r record; BEGIN {block} END $$": [
             "1 FUNCTION DO",
             "2 READ SELECT",
             "3 WRITE DELETE",

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import threading
 
+import psycopg
 import pytest
 
 from tests.harness.cluster import Cluster
@@ -175,7 +176,7 @@ def test_backup_units_back_up_verify_and_prune(tmp_path):
     with Cluster(1) as source, Cluster(1) as target:
         node, location = source.nodes[0], tmp_path / "backups"
         settings = {"CONNECT": node.directory / "admin.sock", "LOCATION": location, "KEEP": 2}
-        node.admin("CREATE TABLE t (n int);")
+        node.admin("CREATE TABLE t (n int); GRANT SELECT ON t TO PUBLIC;")
         for number, kind in enumerate(["", "-full", "-full", ""]):
             node.admin(f"INSERT INTO t VALUES ({number});")
             start(f"basalt-backup{kind}.service", **settings)
@@ -183,19 +184,7 @@ def test_backup_units_back_up_verify_and_prune(tmp_path):
             node.binary, "backup", "list", "--from", location
         )
         socket = target.nodes[0].directory / "admin.sock"
-        run(
-            node.binary,
-            "restore",
-            "--connect",
-            socket,
-            "--from",
-            location,
-            "--database",
-            "basalt",
-            "--as",
-            "copy",
-        )
-        count = run(
-            node.binary, "admin", socket, "--csv", "-c", r"\c copy", "-c", "SELECT count(*) FROM t"
-        )
-        assert count.split()[-1] == "4"
+        restore = ["restore", "--connect", socket, "--from", location]
+        run(node.binary, *restore, "--database", "basalt", "--as", "copy")
+        with psycopg.connect(target.nodes[0].url(), dbname="copy") as db:
+            assert db.execute("SELECT count(*) FROM t").fetchone() == (4,)

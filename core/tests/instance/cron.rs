@@ -104,6 +104,21 @@ fn clone_runs_no_jobs_until_the_operator_resumes_them() {
 }
 
 #[test]
+fn copy_of_a_template_runs_no_jobs_until_the_operator_resumes_them() {
+    let mut world = replica_sets(1);
+    world.expect(0, A, &[(SCHEMA, "CREATE TABLE"), (EVERY_SECOND, "SELECT 1")]);
+    world.query(0, A, "create database copy template basalt");
+    world.run(Duration::from_secs(6));
+    world.assert_received(0, A, "CREATE DATABASE");
+    world.disconnect(0, A);
+    world.run(Duration::from_secs(1));
+    world.connect_to(0, A, "copy");
+    world.expect(0, A, &[("update cron.job set database = 'copy'", "UPDATE 1")]);
+    assert!(has_alert(&mut world, "the jobs of database copy are paused"));
+    assert_paused_until(&mut world, "alter database copy reset cron.launch_active_jobs");
+}
+
+#[test]
 fn jump_of_the_clock_pauses_jobs() {
     let mut world = replica_sets(1);
     start_job(&mut world, 0, EVERY_SECOND);

@@ -18,7 +18,7 @@ fn every_replica_set_without_a_quorum_has_an_outage() {
     let text = status(&mut world);
     let count = |phrase: &str| text.matches(phrase).count();
     assert_eq!(
-        count("has no leader within reach: its 1500 buckets are unavailable without"),
+        count("has no leader within reach: its 60 buckets are unavailable without"),
         2,
         "{text}"
     );
