@@ -81,9 +81,8 @@ def main():
         node.environment["BASALT_MEMORY"] = "2G"
     with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
         db.execute("CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, code int, n int)")
-        db.execute(
-            f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM generate_series(1, {arguments.rows}) g"
-        )
+        keys = f"generate_series(1, {arguments.rows})"
+        db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM {keys} g")
         print("seconds     CPU wait (ms)  errors change")
         acknowledged = 0
         for change in CHANGES:

@@ -92,8 +92,8 @@ class Application:
         count = len(self.acknowledged)
         wait_for(lambda: len(self.acknowledged) > count + 20)
         errors, self.errors = self.errors, []
-        is_lost_connection = (None, "57P01", "57P03")
-        assert [e for e in errors if not has_restarted or e.sqlstate not in is_lost_connection] == []
+        allowed = (None, "57P01", "57P03") if has_restarted else ()
+        assert [error for error in errors if error.sqlstate not in allowed] == []
 
     def _run(self, url):
         while not self.is_stopping:
@@ -138,7 +138,7 @@ class Hosts:
         (directory / "db1.pid").write_text(str(os.getpid()))
         self.run(f"""
             mount --bind names /etc/hosts; mount --bind db1 local; ip link set lo up
-            ip link add lan type bridge; ip address add {HOSTS["db1"]}/24 dev lan; ip link set lan up
+            ip link add lan up type bridge; ip address add {HOSTS["db1"]}/24 dev lan
         """)
         for host in ("db2", "db3"):
             self._add(host)
@@ -187,9 +187,10 @@ def move_from_postgresql(hosts, application):
 
 
 def grow(hosts, application):
-    hosts.run(f"""
+    hosts.run("""
         mkdir /etc/basalt
-        printf 'instance:\\n  data_dir: /var/lib/basalt\\n  memory: 512M\\n' >/etc/basalt/basalt.yaml
+        echo 'instance:' >/etc/basalt/basalt.yaml
+        echo '  data_dir: /var/lib/basalt' >>/etc/basalt/basalt.yaml
         systemctl start basalt
     """)
     hosts.wait_until_ready()

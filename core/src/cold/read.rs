@@ -148,8 +148,8 @@ impl StatementFiber<'_> {
     }
 }
 
-/// Returns the position of the first write whose key already has a row in a cold table, or among the
-/// writes of the transaction `id`. Nothing else may write to the tables meanwhile.
+/// Returns the position of the first write whose key already has a row in a cold table, or among
+/// the writes of the transaction `id`. Nothing else may write to the tables meanwhile.
 pub async fn find_existing(
     instance: &InstanceHandle,
     id: TransactionId,

@@ -103,7 +103,7 @@ impl<'a> Copier<'a> {
         self.flush().await
     }
 
-    /// Scans the share of `group` in the table at position `copy`. Its last rows stay in the buffer.
+    /// Scans the share of `group` in the table at position `copy`. Its last rows stay buffered.
     async fn scan(&mut self, copy: usize, group: GroupId) -> SqlResult<()> {
         let (table, time) = (self.copies[copy].old.id, self.progress.get().started);
         self.read(group, SourceRequest::Advance { table, round: 1 }).await?;

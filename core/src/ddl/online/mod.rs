@@ -77,7 +77,8 @@ pub struct CopiedTables {
 impl CopiedTables {
     /// Returns whether `key` needs no further validation.
     pub fn has_checked(&self, key: &Constraint) -> bool {
-        matches!(&key.kind, ConstraintKind::Unique(index) if self.unique_indexes.contains(&index.id))
+        let ConstraintKind::Unique(index) = &key.kind else { return false };
+        self.unique_indexes.contains(&index.id)
     }
 }
 
