@@ -1,6 +1,6 @@
 """The cost of each kind of rewrite, and its effect on writers.
 
-    tests/python -m tests.bench.rewrites [--rows N] [--nodes N] [--blocking]
+    tests/python -m tests.bench.rewrites [--rows N] [--nodes N] [--only PATTERN] [--blocking]
 
 Two clients write throughout, and never retry. With `--blocking`, each change runs in a transaction
 block, which gives the CPU time to compare with. The run fails if an acknowledged write is missing.
@@ -8,6 +8,7 @@ block, which gives the CPU time to compare with. The run fails if an acknowledge
 
 import argparse
 import random
+import re
 import threading
 import time
 
@@ -74,6 +75,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rows", type=int, default=2_000_000)
     parser.add_argument("--nodes", type=int, default=1, help="the number of replica sets")
+    parser.add_argument("--only", default="", help="a regular expression for the changes to run")
     parser.add_argument("--blocking", action="store_true")
     arguments = parser.parse_args()
     cluster = Cluster(arguments.nodes, factor=1, placement="home")
@@ -85,7 +87,7 @@ def main():
         db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM {keys} g")
         print("seconds     CPU wait (ms)  errors change")
         acknowledged = 0
-        for change in CHANGES:
+        for change in filter(re.compile(arguments.only).search, CHANGES):
             script = f"BEGIN; {change}; COMMIT" if arguments.blocking else change
             acknowledged += measure(cluster, db, script, arguments.rows)
             stored = db.execute("SELECT count(*), sum(n) FROM t").fetchone()
