@@ -308,7 +308,7 @@ impl Binder<'_> {
             let oid = Expr::constant(Datum::Oid(domain), SqlType::Oid);
             return self.exprs.object(oid, SqlType::Regtype);
         }
-        if let Some(field) = self.field_by_function_notation(&name.name, &args)? {
+        if let Some(field) = self.field_by_function_notation(&name.name, &args, is_built_in)? {
             return Ok(field);
         }
         let value =

@@ -125,6 +125,7 @@ impl Binder<'_> {
         &mut self,
         name: &str,
         args: &[Expr],
+        is_built_in: fn(&str) -> bool,
     ) -> SqlResult<Option<Expr>> {
         let [row] = args else { return Ok(None) };
         // A definition of an earlier release can have such a cast.
@@ -132,7 +133,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let is_string_type = matches!(name, "bpchar" | "name" | "text" | "varchar");
-        if !is_string_type && super::function::is_built_in(name) {
+        if !is_string_type && is_built_in(name) {
             let call = self.exprs.call(name, args.to_vec());
             if !call.is_err_and(|error| error.state == SqlState::UndefinedFunction) {
                 return Ok(None);
