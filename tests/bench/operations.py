@@ -45,7 +45,7 @@ def read_operations() -> Iterator[Operation]:
 
 
 def statements(text: str, scale: int, database: shop.Database) -> Iterator[str]:
-    """Yields the statements of a part of an operation, as the header of operations.sql describes."""
+    """Yields the statements in `text`, expanded as the header of operations.sql describes."""
     text = re.sub(r"\[(\d+)x\]", lambda size: str(int(size[1]) * scale), text)
     text = text.replace("[cold]", "USING VINYL" if database.cluster else "")
     for statement in filter(str.strip, text.split(";\n")):
@@ -114,7 +114,7 @@ def main() -> None:
     options = parser.parse_args()
     # An instance with a spare core would poll its socket, which would count as CPU time.
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
-    table = Table("Operation", f"The replica set has {options.replicas} of the instances.")
+    table = Table("Operation", f"The replication factor is {options.replicas}.")
     slow = 0
     with shop.postgres() as postgres, replica_set(options.replicas) as basalt:
         for operation in read_operations():

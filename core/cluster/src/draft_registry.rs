@@ -143,6 +143,7 @@ pub struct CommittedDraft {
 pub struct CommittedDrafts(OrdMap<TransactionId, CommittedDraft>);
 
 impl CommittedDrafts {
+    /// Returns a copy of all decisions.
     pub fn to_map(&self) -> BTreeMap<TransactionId, CommittedDraft> {
         self.0.iter().map(|(id, decision)| (*id, decision.clone())).collect()
     }
