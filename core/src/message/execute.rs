@@ -113,6 +113,8 @@ pub struct Execution {
     pub sequence_values: BTreeMap<TableId, Vec<i64>>,
     /// The inbox to which a large query may send rows before its response.
     pub inbox: Option<StreamRef>,
+    /// Whether the reader of the inbox [fetches pages](basalt_exec::RowSink::reads_pages).
+    pub is_paged: bool,
     /// The client's formats if the rows are to be its `DataRow` messages, or `None` for values.
     pub formats: Option<ColumnFormats>,
     /// The further inputs of a statement that runs functions, a procedure or triggers.
@@ -282,6 +284,7 @@ impl Execution {
             random_seed,
             sequence_values,
             inbox,
+            is_paged,
             formats,
             user_code,
         } = self;
@@ -292,6 +295,7 @@ impl Execution {
             || random_seed.is_some()
             || !sequence_values.is_empty()
             || inbox.is_some()
+            || *is_paged
             || user_code.is_some();
         has_details.write(w);
         if has_details {
@@ -300,6 +304,7 @@ impl Execution {
             write_seed(w, random_seed.as_ref());
             sequence_values.write(w);
             inbox.write(w);
+            is_paged.write(w);
             user_code.write(w);
         }
     }
@@ -314,6 +319,7 @@ impl Execution {
             self.random_seed = read_seed(r)?;
             self.sequence_values = Wire::read(r)?;
             self.inbox = Wire::read(r)?;
+            self.is_paged = Wire::read(r)?;
             self.user_code = Wire::read(r)?;
         }
         Ok(())

@@ -160,6 +160,7 @@ impl GuestStatement {
     ) -> Option<GuestResult> {
         let (statement, execution) = (self.statement(guest), self.execution(guest));
         let outbox = Outbox::new(instance, execution.inbox, &self.rows);
+        let outbox = outbox.with_pages(execution.is_paged);
         let sink = &mut outbox.sink();
         if let Some(user_code) = &execution.user_code {
             return Some(self.run_user_code(instance, guest, user_code, interrupt, sink).await);

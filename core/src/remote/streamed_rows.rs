@@ -76,8 +76,9 @@ impl<'a> Inbox<'a> {
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());
         if let Some(id) = id {
-            Arc::make_mut(request).executions[0].inbox =
-                Some(StreamRef { instance: state.env.instance_id(), id });
+            let execution = &mut Arc::make_mut(request).executions[0];
+            execution.inbox = Some(StreamRef { instance: state.env.instance_id(), id });
+            execution.is_paged = sink.reads_pages();
         }
         let leader_of = request.follower.is_none().then_some(request.group);
         let encoding = RowEncoding::of(&request.executions[0], statement.prepared);
@@ -128,6 +129,9 @@ impl<'a> Inbox<'a> {
         let waits_for_reader = rows == Shipment::default();
         read_result(instance, rows, self.encoding, interrupt, sink).await?;
         poll_fn(|_| sink.poll_ready()).await?;
+        if sink.reads_pages() && !waits_for_reader {
+            sink.end_page();
+        }
         let demand = poll_fn(|_| {
             if sink.flow() == Some(Flow::Open)
                 && has_final_definitions(&instance.borrow().replicas, statement)
@@ -176,9 +180,12 @@ pub struct Outbox<'a> {
     released: Cell<Option<Spool>>,
     /// The size in bytes beyond which the rows in `writer` are due.
     buffered_bytes_max: Cell<usize>,
-    /// Whether the last released rows take so much memory that the query pauses until they are
-    /// read.
-    is_large_release: Cell<bool>,
+    /// Whether the query pauses until the last released rows are read, because they take much
+    /// memory or end a page.
+    awaits_reader: Cell<bool>,
+    is_paged: bool,
+    /// Whether the rows in `writer` end a page.
+    ends_page: Cell<bool>,
 }
 
 impl<'a> Outbox<'a> {
@@ -192,8 +199,23 @@ impl<'a> Outbox<'a> {
             inbox.is_some() && basalt_runtime::buggify!("statement: few rows are delivered early");
         let buffered_bytes_max = Cell::new(if is_eager { 0 } else { BUFFERED_BYTES_MAX });
         let (exchange, released) = (Cell::new(Exchange::Answered(Flow::Open)), Cell::default());
-        let is_large_release = Cell::new(false);
-        Outbox { instance, inbox, writer, exchange, released, buffered_bytes_max, is_large_release }
+        Outbox {
+            instance,
+            inbox,
+            writer,
+            exchange,
+            released,
+            buffered_bytes_max,
+            awaits_reader: Cell::new(false),
+            is_paged: false,
+            ends_page: Cell::new(false),
+        }
+    }
+
+    /// Sets whether the reader of the inbox [fetches pages](RowSink::reads_pages).
+    #[must_use]
+    pub fn with_pages(self, is_paged: bool) -> Outbox<'a> {
+        Outbox { is_paged, ..self }
     }
 
     pub fn sink(&self) -> impl RowSink {
@@ -280,7 +302,7 @@ impl RowSink for OutboxSink<'_> {
         let Outbox { inbox, writer, exchange, buffered_bytes_max, .. } = self.0;
         let exceeds = |limit| writer.borrow().releasable_bytes().is_some_and(|bytes| bytes > limit);
         match inbox.map(|_| exchange.get())? {
-            Exchange::Sending if self.0.is_large_release.get() => Some(Flow::Paused),
+            Exchange::Sending if self.0.awaits_reader.get() => Some(Flow::Paused),
             Exchange::Sending => exceeds(BUFFERED_BYTES_MAX).then_some(Flow::Paused),
             Exchange::Answered(Flow::Open) => {
                 exceeds(buffered_bytes_max.get()).then_some(Flow::Open)
@@ -293,11 +315,21 @@ impl RowSink for OutboxSink<'_> {
         }
     }
 
+    fn reads_pages(&self) -> bool {
+        self.0.is_paged && self.can_release()
+    }
+
+    fn end_page(&mut self) {
+        self.0.ends_page.set(true);
+        self.0.buffered_bytes_max.set(0);
+    }
+
     fn release(&mut self) {
         let Outbox { writer, exchange, released, buffered_bytes_max, .. } = self.0;
         assert_eq!(exchange.replace(Exchange::Sending), Exchange::Answered(Flow::Open));
         let writer = &mut *writer.borrow_mut();
-        self.0.is_large_release.set(writer.releasable_bytes() > Some(BATCH_BYTES_MAX));
+        let is_large = writer.releasable_bytes() > Some(BATCH_BYTES_MAX);
+        self.0.awaits_reader.set(self.0.ends_page.take() || is_large);
         released.set(Some(writer.take_rows()));
         buffered_bytes_max.set(0);
     }

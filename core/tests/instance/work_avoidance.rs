@@ -363,7 +363,19 @@ fn write_reads_a_materialized_cte_only_as_far_as_its_volatile_condition_needs() 
 
 #[test]
 fn cursor_computes_little_more_than_its_fetches_need() {
-    let mut session = analyzed(1, NOTES);
+    let replicated = super::world::cluster_of(1, 2, |_| ());
+    let follower = 1 - replicated.leaders(basalt_base::GroupId(1))[0];
+    let mut forwarding = Session::on_node(replicated, follower);
+    forwarding.examine(
+        "create table notes (id int primary key, k int);
+        insert into notes select g, g from generate_series(1, 12000) g",
+    );
+    forwarding.examine("analyze");
+    check_first_pages(&mut forwarding);
+    check_first_pages(&mut analyzed(1, NOTES));
+}
+
+fn check_first_pages(session: &mut Session) {
     session.examine("select id from notes order by id limit 1");
     for query in ["select * from notes order by id", "select id, k + 1 from notes"] {
         session.examine("begin");
