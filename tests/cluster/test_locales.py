@@ -1,11 +1,12 @@
-"""The locales of databases: their sources, and their way through dumps, backups and subscriptions."""
+"""The locales of databases, through restarts, dumps, backups and subscriptions."""
 
 import subprocess
 
+import psycopg
 import pytest
 
-from tests.cluster.test_backup import basalt, sockets
-from tests.harness.cluster import USER, Cluster
+from tests.cluster.test_backup import basalt, empty_cluster, sockets
+from tests.harness.cluster import Cluster
 from tests.harness.postgres import Postgres
 from tests.harness.process import run
 from tests.harness.replication import POSTGRES_SETTINGS, connect, make_superuser
@@ -21,36 +22,36 @@ NAMES = """
 
 
 def names(url):
-    return run("psql", "-XAt", url, "-c", "SELECT name FROM person ORDER BY name").split()
+    with psycopg.connect(url) as db:
+        return [name for (name,) in db.execute("SELECT name FROM person ORDER BY name")]
 
 
-def cluster_in(language):
-    """Returns a cluster of one instance that has no flag for its locale, and `language` as LC_ALL."""
-    cluster = Cluster(1)
-    cluster.nodes[0].environment = {"LC_ALL": language, "BASALT_INIT_LOCALE": None}
-    return cluster
-
-
-def test_cluster_keeps_the_locale_of_its_first_environment(tmp_path):
-    with cluster_in("sv_SE.UTF-8") as source, cluster_in("de_DE.UTF-8") as target:
+def test_cluster_keeps_the_locale_of_its_first_environment(tmp_path, monkeypatch):
+    monkeypatch.delenv("BASALT_INIT_LOCALE")
+    monkeypatch.setenv("LC_ALL", "sv_SE.UTF-8")
+    with Cluster(1) as source:
         (node,) = source.nodes
         with connect(node) as db:
             db.execute(NAMES)
         node.stop()
-        node.environment["LC_ALL"] = "C"
+        monkeypatch.setenv("LC_ALL", "de_DE.UTF-8")
         node.start()
         node.wait_ready()
         assert names(node.url()) == SWEDISH
 
         basalt("backup", "--to", tmp_path, *sockets(source))
-        target.nodes[0].admin(f"DROP OWNED BY {USER};\nDROP USER {USER};\n")
+
+    with empty_cluster() as target:
+        assert target.live().value("SHOW lc_collate") == "de_DE.UTF-8"
         basalt("restore", "--from", tmp_path, *sockets(target))
         assert names(target.nodes[0].url()) == SWEDISH
 
 
 def test_dumps_carry_the_locale_and_a_subscription_reports_another():
     def copy(source, target):
-        script = run("pg_dump", "--create", "--no-publications", source.url().removesuffix("basalt") + "shop")
+        script = run(
+            "pg_dump", "--create", "--no-publications", source.url().removesuffix("basalt") + "shop"
+        )
         run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", target.url(), input=script)
 
     with Postgres(settings=POSTGRES_SETTINGS) as postgres, Cluster(1) as cluster:

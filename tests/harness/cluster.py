@@ -67,7 +67,7 @@ class Node:
         self.process = None
         self.open_files = None  # File descriptor limit; None inherits ours.
         self.flags = []  # Additional command-line arguments.
-        self.environment = {}  # Additional environment variables. None removes one.
+        self.environment = {}  # Additional environment variables.
         self.instances = 1
         self.startup_seconds = 20  # The time that the node gets to become ready in a new cluster.
 
@@ -92,7 +92,6 @@ class Node:
         with open(self.log, "a") as log:
             # The default would depend on the machine, which all nodes share.
             env = {"BASALT_MEMORY": "1G"} | os.environ | self.environment
-            env = {name: value for name, value in env.items() if value is not None}
             if "arbiter" in self.flags:
                 env.setdefault("BASALT_INIT_DEGRADED_WRITES", "on")
             env["XDG_STATE_HOME"] = str(self.directory.parent)

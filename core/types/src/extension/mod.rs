@@ -165,7 +165,7 @@ impl SqlType {
     /// Returns the extension that provides the type's comparison operators, if any. Those of an
     /// array type are built in.
     pub fn operator_extension(self) -> Option<Extension> {
-        self.uncollated().extension().filter(|_| self.element().is_none())
+        self.extension().filter(|_| self.element().is_none())
     }
 }
 
