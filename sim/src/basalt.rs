@@ -317,10 +317,7 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
         has_default_factor: false,
-        locale: basalt_core::config::InitialLocale {
-            lc_collate: identity.has_locale.then(|| "en_US.UTF-8".to_owned()),
-            ..Default::default()
-        },
+        locale: identity.locale.clone(),
         // A plan that has homes enables them in its setup.
         parameters: [
             ("default_placement".into(), "sharded".into()),

@@ -2,6 +2,7 @@
 
 use basalt_core::Instance;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
+use basalt_core::config::InitialLocale;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::PeerAddr;
 use basalt_core::storage::lsm::Archive;
@@ -35,8 +36,8 @@ pub struct NodeConfig {
     pub common_peers: Vec<PeerAddr>,
     /// Whether the instance runs this release, and not the previous one of a rolling upgrade.
     pub is_upgraded: bool,
-    /// Whether a cluster that the instance bootstraps sorts text by the rules of a language.
-    pub has_locale: bool,
+    /// The locale of a cluster that the instance bootstraps.
+    pub locale: InitialLocale,
     pub limits: LimitOverrides,
     /// The blocks of all cold files of the run, from which the checks read cold tables.
     pub archive: Archive,

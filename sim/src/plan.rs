@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_core::Times;
+use basalt_core::config::InitialLocale;
 use basalt_core::consensus::group::GroupTiming;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::Rng;
@@ -347,6 +348,15 @@ impl Fault {
 }
 
 impl Plan {
+    /// Returns the locale of the cluster and of its references. Half of the runs with generated
+    /// programs have a language, which the previous release does not support.
+    pub fn locale(&self) -> InitialLocale {
+        let has_language =
+            self.has(Feature::Programs) && !self.has(Feature::Upgrade) && self.seed % 2 == 1;
+        let lc_collate = has_language.then(|| "en_US.UTF-8".to_owned());
+        InitialLocale { lc_collate, ..InitialLocale::default() }
+    }
+
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("a plan is serializable")
     }

@@ -112,7 +112,7 @@ fn check_programs(plan: &Plan, verdict: &mut Verdict, last_migration_ns: u64) {
     let gapless_from_ns = if is_calm { last_migration_ns + 1_000_000_000 } else { u64::MAX };
     for history in &mut verdict.programs {
         let repeat = REPLAY_COMMAND.with_borrow(String::clone);
-        let check = || oracle::check(history, gapless_from_ns, &mut verdict.marks);
+        let check = || oracle::check(history, &plan.locale(), gapless_from_ns, &mut verdict.marks);
         let failure = match catch_panic(repeat, check) {
             Ok(Ok(())) => continue,
             Ok(Err(message)) => Failure::new(Check::Sql, message),
@@ -131,7 +131,7 @@ fn check_shared(
 ) -> Option<Failure> {
     let shared = plan.shared.as_ref()?;
     probe::begin_reference();
-    let search = || serial::check(shared, history);
+    let search = || serial::check(shared, history, &plan.locale());
     let conclusion = catch_panic(REPLAY_COMMAND.with_borrow(String::clone), search);
     probe::begin_run(Vec::new(), None);
     match conclusion {

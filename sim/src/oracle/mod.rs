@@ -19,6 +19,7 @@ pub mod serial;
 
 use std::collections::BTreeMap;
 
+use basalt_core::config::InitialLocale;
 use basalt_sqlgen::program::{Comparison, Difference, Group, Purpose, Reply};
 
 use crate::workload::program::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
@@ -30,8 +31,8 @@ const STRAGGLER_NS: u64 = 30_000_000_000;
 /// The number of times that the oracle met each notable case.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// Replays `history` and checks every reply in it, adding to `counts`. Sequences must have no gaps
-/// from `gapless_from_ns` on.
+/// Replays `history` of a cluster with `locale`, and checks every reply in it, adding to `counts`.
+/// Sequences must have no gaps from `gapless_from_ns` on.
 ///
 /// # Errors
 ///
@@ -39,12 +40,13 @@ pub type Counts = BTreeMap<&'static str, u64>;
 /// event that contains it.
 pub fn check(
     history: &mut ProgramHistory,
+    locale: &InitialLocale,
     gapless_from_ns: u64,
     counts: &mut Counts,
 ) -> Result<(), String> {
     let mut oracle = Oracle {
-        committed: Reference::start(&history.namespace, history.has_homes)?,
-        mirror: Reference::start(&history.namespace, history.has_homes)?,
+        committed: Reference::start(&history.namespace, history.has_homes, locale)?,
+        mirror: Reference::start(&history.namespace, history.has_homes, locale)?,
         gapless_from_ns,
         sequences_settle_ns: 0,
         audits: BTreeMap::new(),

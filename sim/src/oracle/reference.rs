@@ -1,5 +1,6 @@
 //! A reference database: one instance without faults.
 
+use basalt_core::config::InitialLocale;
 use basalt_sqlgen::program::{Namespace, Reply, Request};
 
 use crate::light_cluster::Cluster;
@@ -18,8 +19,13 @@ pub struct Reference {
 impl Reference {
     /// Starts an empty database that is set up for the program in `namespace`, with one session.
     /// `has_homes` tells whether its tables are placed in the home of the database by default.
-    pub fn start(namespace: &Namespace, has_homes: bool) -> Result<Reference, String> {
+    pub fn start(
+        namespace: &Namespace,
+        has_homes: bool,
+        locale: &InitialLocale,
+    ) -> Result<Reference, String> {
         let mut cluster = Cluster::new(0, 1, 1);
+        cluster.world.locale = locale.clone();
         cluster.grow_to(1);
         cluster.wait_for(|cluster| Ok(cluster.is_ready(0).then_some(())))?;
         let mut reference = Reference { cluster, namespace: namespace.clone(), status: b'I' };

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use basalt_core::config::InitialLocale;
 use basalt_core::types::quote_literal;
 use basalt_sqlgen::program::concurrent::{IN_TIER, TENANT, Workload};
 use basalt_sqlgen::program::{Difference, Reply, Request, ResultSet};
@@ -35,8 +36,12 @@ pub enum Conclusion {
 ///
 /// # Errors
 /// Describes the transaction that ends the longest valid order, or a failure of the reference.
-pub fn check(workload: &Workload, history: &[Execution]) -> Result<Conclusion, String> {
-    let mut reference = Reference::start(&shared::namespace(), false)?;
+pub fn check(
+    workload: &Workload,
+    history: &[Execution],
+    locale: &InitialLocale,
+) -> Result<Conclusion, String> {
+    let mut reference = Reference::start(&shared::namespace(), false, locale)?;
     for statement in &workload.setup {
         reference.run(&shared::namespace().request(&statement.text.replace(IN_TIER, "")))?;
     }

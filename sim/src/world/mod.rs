@@ -534,10 +534,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             may_bootstrap: node == 0,
             common_peers: if has_common_peers { peers.clone() } else { Vec::new() },
             is_upgraded: !plan.has(Feature::Upgrade),
-            // Generated programs compare text in queries, keys, partitions and constraints.
-            has_locale: plan.has(Feature::Programs)
-                && !plan.has(Feature::Upgrade)
-                && plan.seed % 2 == 1,
+            locale: plan.locale(),
             limits: plan.limits.clone(),
             archive: archive.clone(),
             plugin: plan.plugin.clone(),

@@ -19,7 +19,7 @@ struct Recorder {
 impl Recorder {
     fn new() -> Recorder {
         let namespace = Namespace::numbered(0);
-        let cluster = Reference::start(&namespace, false).unwrap();
+        let cluster = Reference::start(&namespace, false, &Default::default()).unwrap();
         let mut recorder = Recorder {
             cluster,
             history: ProgramHistory { namespace, has_homes: false, events: vec![] },
@@ -54,7 +54,7 @@ impl Recorder {
     fn read_and_check(mut self) -> Result<(), String> {
         let read = self.run(READ);
         self.history.events.push(ProgramEvent::Read(read));
-        check(&mut self.history, 0, &mut Counts::new())
+        check(&mut self.history, &Default::default(), 0, &mut Counts::new())
     }
 }
 
