@@ -78,7 +78,14 @@ pub async fn collect(
     let request = statements
         .map_or(RequestKind::Activity, |statements| RequestKind::Statistics { statements });
     let mut unresponsive = broadcast::online_peers(shared);
-    let outcomes = broadcast::broadcast(shared, &unresponsive, &request, deadline).await;
+    let mut outcomes = broadcast::broadcast(shared, &unresponsive, &request, deadline).await;
+    // A peer that has restarted unnoticed rejects the first request, which is meant for its
+    // previous process.
+    let rejected = outcomes.iter().filter(|(_, outcome)| matches!(outcome, RpcOutcome::Unknown));
+    let rejected: BTreeSet<InstanceId> = rejected.map(|(id, _)| *id).collect();
+    if !rejected.is_empty() && shared.borrow().env.now.mono < deadline {
+        outcomes.extend(broadcast::broadcast(shared, &rejected, &request, deadline).await);
+    }
     let mut all = match statements {
         Some(statements) => shared.borrow_mut().activity_with_statistics(statements),
         None => shared.borrow().activity(),

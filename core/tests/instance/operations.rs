@@ -222,7 +222,8 @@ fn restarted_instances_keep_their_location_and_report_a_shared_process() {
     assert!(shared.contains("default_1 has 2 replicas in the process at i2:3301"), "{shared}");
     assert!(shared.contains("DC=dc3,PROCESS=i2:3301"), "{shared}");
     let separate = restart_with(None);
-    assert!(separate.contains("Nothing needs attention") && separate.contains("DC=dc3 "));
+    assert!(separate.contains("Nothing needs attention"), "{separate}");
+    assert!(separate.contains("DC=dc3 "), "{separate}");
 }
 
 #[test]
