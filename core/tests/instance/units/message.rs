@@ -666,6 +666,38 @@ fn round_trip_value<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
     r.finish().unwrap();
 }
 
+#[test]
+fn messages_about_conflicts_round_trip() {
+    use basalt_cluster::conflicts::*;
+    use basalt_session::draws::{Draw, DrawSource};
+    let (table, user) = (TableId(16_384), UserId(10));
+    let rival = basalt_base::error::RivalStatement { pid: 7, user, query_id: -1, text: "x".into() };
+    let mut error = SqlError::new(SqlState::SerializationFailure, "conflict");
+    error.fields.rival = Some(rival.clone());
+    round_trip(Body::Response(Response { id: 4, kind: ResponseKind::Failed(error) }));
+    round_trip(Body::LockWait(Box::new(LockWaitNews {
+        pid: 8,
+        event: basalt_cluster::activity::WaitEvent::TransactionEnd,
+        waited_us: 1 << 20,
+        has_ended: false,
+        table: Some(table),
+        rival: Some(rival),
+    })));
+    let reservation = basalt_base::Reservation::new(basalt_base::TableFilter::of(&[table]), 100);
+    let transaction = TransactionProgress { reservation: Some(reservation), ..progress() };
+    let kind = RequestKind::Shard { group: GroupId(1), request: ShardRequest::Restart { transaction } };
+    round_trip(Body::Request(Request { id: 5, boot: None, kind }));
+    let sources = [DrawSource::Sequence(table), DrawSource::Random, DrawSource::Clock, DrawSource::Claim];
+    round_trip_value(&sources.map(|source| Draw { source, value: -3 }).to_vec());
+    let mut statistics = statistics();
+    let (statement, tracked) = statistics.statements.iter_mut().next().unwrap();
+    tracked.conflicts = ConflictTotals { failures: 1, replays: 2, lock_wait_us: 3 };
+    let key = ConflictKey { statement: *statement, rival: Some((user, 9)), table: Some(table) };
+    let record = ConflictRecord { rival_text: Some("x".into()), replays: 2, ..Default::default() };
+    statistics.conflicts.add(key, record);
+    round_trip_value(&statistics);
+}
+
 fn mirror_requests() -> [MirrorRequest; 6] {
     let wanted = ReadIndex { index: LogIndex(9), term: Term(3), catalog: CatalogVersion(7) };
     let (holds, entries) = (Some(vec![LogIndex(8)]), vec![(3, Bytes::from_static(b"entry"))]);
