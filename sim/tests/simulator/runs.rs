@@ -110,6 +110,7 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify], 17),
     ("history: a commit has crossed the time that is read", &[Past, Sharded, Failovers], 0),
     ("history: a time is refused", &[Past, Moves], 0),
+    ("mirror: hands a transaction over", &[Lists, Mirrors], 7),
     ("governor: buckets move by load", &[HotSpots, Paced], 1),
     ("operator: a replica set is expelled although its rows fit nowhere", &[Shortage, Sharded], 0),
     ("operator: a damaged WAL is reported", &[Inserts, Replicated, Verify], 0),
