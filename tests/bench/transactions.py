@@ -6,6 +6,7 @@
 | part     | measurement per transaction                                                       |
 |----------|-----------------------------------------------------------------------------------|
 | counts   | instructions and allocations of one instance, and the instructions of PostgreSQL  |
+| history  | the instructions of TPC-B with and without old row versions                       |
 | cpu      | CPU time with 32 clients and latency with one, compared with PostgreSQL           |
 | clusters | CPU time on three replica sets and on 16 instances, relative to one instance      |
 | readers  | the rate of writers on three replica sets while readers declare `READ ONLY`       |
@@ -143,8 +144,8 @@ def checked(name, value, target):
     return value
 
 
-def count_basalt(directory):
-    """Returns the instructions and allocations of each workload."""
+def count_basalt(directory, workloads=WORKLOADS, setting=None):
+    """Returns the instructions and allocations of each workload, under a cluster's `setting`."""
     cluster = Cluster(1, binary=servers.BINARY)
     (node,) = cluster.nodes
     node.binary = under_callgrind(servers.BINARY, directory)
@@ -157,11 +158,13 @@ def count_basalt(directory):
         return all_instructions(dump), calls_of(dump, "_rjem_malloc")
 
     with cluster:
+        if setting:
+            node.admin(f"ALTER SYSTEM SET {setting};\n")
         load(node.url())
-        for workload in WORKLOADS:
+        for workload in workloads:
             pgbench(node.url(), workload, CLIENTS, CLIENTS)
         run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
-        costs = [marginal(lambda n, of=of: counts(of, n), 40 * CLIENTS) for of in WORKLOADS]
+        costs = [marginal(lambda n, of=of: counts(of, n), 40 * CLIENTS) for of in workloads]
         node.kill()
     return costs
 
@@ -197,6 +200,18 @@ def show_counts(_):
         counts["Allocations"] = allocations
         table.add(of.name, {column: round(count) for column, count in counts.items()})
     table.publish()
+
+
+def show_history(_):
+    def instructions(seconds):
+        with tempfile.TemporaryDirectory() as name:
+            setting = f"history_retention = {seconds}"
+            return count_basalt(pathlib.Path(name), [STATEMENTS], setting)[0][0]
+
+    without, kept = instructions(0), instructions(3600)
+    added = checked("Percent added", 100 * (kept / without - 1), 3)
+    print("| Instructions without history | With it | Percent added |")
+    print(f"| {without:.0f} | {kept:.0f} | {added:.1f} |")
 
 
 def cpu_microseconds(url, cpu_seconds, workload, transactions):
@@ -305,6 +320,7 @@ def show_messages(_):
 
 PARTS = {
     "counts": show_counts,
+    "history": show_history,
     "cpu": show_cpu,
     "clusters": show_clusters,
     "readers": show_readers,
