@@ -42,8 +42,8 @@ fn is_changed_in_format_4(node: &Expr) -> bool {
     }
 }
 
-/// `right` with the smallest integer as its length, and the case of `İ` and of Greek letters with an
-/// iota subscript.
+/// `right` with the smallest integer as its length, and the case of `İ` and of Greek letters with
+/// an iota subscript.
 fn is_changed_in_format_5(node: &Expr) -> bool {
     if uses_simple_case_mappings(node) {
         return true;

@@ -373,7 +373,8 @@ fn call(
     }
 }
 
-/// Calls `function`, which compares the elements of an array, for elements of the collated type `ty`.
+/// Calls `function`, which compares the elements of an array, for elements of the collated type
+/// `ty`.
 #[cold]
 fn search_array(
     function: &Function,

@@ -1,7 +1,7 @@
 //! Character classes, case mappings and hashes that do not depend on a locale.
 //!
-//! The case mappings are Unicode's *simple* ones, which replace one character with one other, as the
-//! C library does. All functions and operators without an ICU collation use them.
+//! The case mappings are Unicode's *simple* ones, which replace one character with one other, as
+//! the C library does. All functions and operators without an ICU collation use them.
 
 use basalt_fiber::preemption::Charging;
 pub use unicode_normalization::char::is_combining_mark;

@@ -225,8 +225,8 @@ impl Sources {
     }
 }
 
-/// Returns the locale of a process whose environment `variable` looks up, as `setlocale` chooses it.
-/// A category without a language keeps the default, because the encoding is always UTF-8.
+/// Returns the locale of a process whose environment `variable` looks up, as `setlocale` chooses
+/// it. A category without a language keeps the default, because the encoding is always UTF-8.
 pub fn process_locale(variable: impl Fn(&str) -> Option<String>) -> InitialLocale {
     let category = |name: &str| {
         let mut values = ["LC_ALL", name, "LANG"].into_iter().filter_map(&variable);

@@ -57,8 +57,8 @@ pub fn is_integer(ty: SqlType) -> bool {
     matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
 }
 
-/// Returns whether values of the type are represented as [`Values::Texts`]. Such values are equal if
-/// their bytes are, except for the trailing spaces of `char(n)`.
+/// Returns whether values of the type are represented as [`Values::Texts`]. Such values are equal
+/// if their bytes are, except for the trailing spaces of `char(n)`.
 pub fn is_text(ty: SqlType) -> bool {
     matches!(ty.equality_type(), SqlType::Text | SqlType::Varchar | SqlType::Bpchar)
 }

@@ -1,7 +1,8 @@
 //! Collation derivation (PostgreSQL manual, "Collation Support").
 //!
 //! Operators and functions are resolved without regard to collations. The collation of their
-//! operands is [derived](derive) beforehand, and [applied](ExprBuilder::apply_collation) to the finished node:
+//! operands is [derived](derive) beforehand, and [applied](ExprBuilder::apply_collation) to the
+//! finished node:
 //!
 //! 1. A `COLLATE` clause in any operand wins. Two different ones are an error.
 //! 2. Otherwise any collation wins over the default. Two different ones give an indeterminate
@@ -146,8 +147,8 @@ impl ExprBuilder {
         relabeled(expr, order)
     }
 
-    /// Returns the collation that orders `operands`, none of which has a declared one. Returns `None`
-    /// if their bytes do.
+    /// Returns the collation that orders `operands`, none of which has a declared one. Returns
+    /// `None` if their bytes do.
     pub(super) fn default_order<'e>(
         &self,
         mut operands: impl Iterator<Item = &'e Expr> + Clone,
@@ -183,7 +184,8 @@ impl ExprBuilder {
         Ok(OperationLocale { collation, case })
     }
 
-    /// Like [`Self::apply_collation`], for an operation that may convert case or classify characters.
+    /// Like [`Self::apply_collation`], for an operation that may convert case or classify
+    /// characters.
     pub(super) fn apply_locale(&self, mut expr: Expr, locale: OperationLocale) -> SqlResult<Expr> {
         apply_case(&mut expr, locale.case)?;
         if self.locale.ctype == Ctype::Ascii
@@ -281,7 +283,8 @@ fn is_string(ty: SqlType) -> bool {
 }
 
 /// Like [`Expr::with_collation`], but changes the type of a statement's own parameter in place, so
-/// that it remains a literal key. Other parameters are later replaced with expressions of their type.
+/// that it remains a literal key. Other parameters are later replaced with expressions of their
+/// type.
 pub(super) fn relabeled(expr: Expr, collation: Option<Collation>) -> Expr {
     match expr {
         Expr::Param { index, ty } if index < limits::PARAMS_MAX => {
@@ -291,8 +294,8 @@ pub(super) fn relabeled(expr: Expr, collation: Option<Collation>) -> Expr {
     }
 }
 
-/// Gives `collation` to the operands of `expr`. An operand that already sorts in this way stays as it
-/// is, so that indexes match it.
+/// Gives `collation` to the operands of `expr`. An operand that already sorts in this way stays as
+/// it is, so that indexes match it.
 fn relabel_operands(expr: &mut Expr, collation: Option<Collation>) {
     let order = collation.filter(|collation| collation.is_icu());
     for operand in expr.children_mut() {

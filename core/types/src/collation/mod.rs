@@ -114,7 +114,8 @@ impl CollationDef {
         CollationDef::icu(oid, &format!("{locale}{ICU_SUFFIX}"), locale)
     }
 
-    /// Returns the OID and the ICU name, such as `en-US`, of each predefined locale of the C library.
+    /// Returns the OID and the ICU name, such as `en-US`, of each predefined locale of the C
+    /// library.
     fn libc_locales() -> impl Iterator<Item = (u32, &'static str)> {
         let has_territory = |id: &str| id.split_once('-').is_some_and(|(_, rest)| rest.len() == 2);
         let all = (C_UTF8_OID + 1..).zip(LOCALES.split_ascii_whitespace());

@@ -338,7 +338,8 @@ impl Binder<'_> {
         column.with_collation(sorted.ty().collation().or(Some(Collation::c())))
     }
 
-    /// Builds the sort key of `item`, which stands for the column `index` of the projection `exprs`.
+    /// Builds the sort key of `item`, which stands for the column `index` of the projection
+    /// `exprs`.
     fn output_sort_key(
         &self,
         exprs: &[Expr],
@@ -740,8 +741,8 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
 }
 
-/// Gives the default collation to the columns of the projection `exprs` that `keys` sort by it. Each
-/// such key becomes a plain column, whose order an index on its expression can provide.
+/// Gives the default collation to the columns of the projection `exprs` that `keys` sort by it.
+/// Each such key becomes a plain column, whose order an index on its expression can provide.
 fn move_collations_to_outputs(keys: &mut [SortKey], exprs: &mut [Expr]) {
     for position in 0..keys.len() {
         let Expr::Collate { input, ty, .. } = &keys[position].expr else { continue };
