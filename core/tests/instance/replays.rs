@@ -211,7 +211,7 @@ fn an_answer_that_has_not_been_sent_is_replaced() {
         cluster.run(&format!(
             "{ROWS}
              b: begin; update h set v = 11 where id = $1 => UPDATE 1
-             a: VALUES_OF h where id = $1; update h set v = v * 2 where id = $1 => ...
+             a: VALUES_OF h where id = $1; update h set v = v * 2 where id = $1 => column
              b: commit => COMMIT
              a => <11>
              c: VALUES_OF h => <22 20>"

@@ -52,7 +52,8 @@ fn run(cluster: &mut Cluster, program: Program<'_>) -> (usize, Vec<String>) {
             let answer = answer.map_or("", |(answer, _)| answer);
             let mut next = client.sent.and_then(|sent| program(sent, client.row, answer));
             if next.is_none() {
-                commits += usize::from(client.sent.is_some());
+                // A claim finds no row if the others have locked or written all of them.
+                commits += usize::from(client.sent.is_some() && !response.contains("UPDATE 0"));
                 (client.row, client.sent) = (rng.below(ROWS), Some(0));
                 next = program(0, client.row, "").filter(|_| step < STEPS);
             }
@@ -139,7 +140,8 @@ fn a_reservation_delays_a_writer_for_at_most_a_second() {
              a: select pg_sleep(0.2) => SELECT
              a: update h set v = 11 where id = $1; commit => COMMIT
              {read}
-             b: set lock_timeout = 1; update h set v = 12 where id = $1 => ...
+             b: set lock_timeout = 1 => SET
+             b: update h set v = 12 where id = $1 => ...
              c: VALUES_OF h => <11>
              a: VALUES_OF h where id = $2 => <>
              b => UPDATE 1

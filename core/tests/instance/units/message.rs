@@ -685,9 +685,11 @@ fn messages_about_conflicts_round_trip() {
     })));
     let reservation = basalt_base::Reservation::new(basalt_base::TableFilter::of(&[table]), 100);
     let transaction = TransactionProgress { reservation: Some(reservation), ..progress() };
-    let kind = RequestKind::Shard { group: GroupId(1), request: ShardRequest::Restart { transaction } };
+    let kind =
+        RequestKind::Shard { group: GroupId(1), request: ShardRequest::Restart { transaction } };
     round_trip(Body::Request(Request { id: 5, boot: None, kind }));
-    let sources = [DrawSource::Sequence(table), DrawSource::Random, DrawSource::Clock, DrawSource::Claim];
+    let sources =
+        [DrawSource::Sequence(table), DrawSource::Random, DrawSource::Clock, DrawSource::Claim];
     round_trip_value(&sources.map(|source| Draw { source, value: -3 }).to_vec());
     let mut statistics = statistics();
     let (statement, tracked) = statistics.statements.iter_mut().next().unwrap();
