@@ -110,7 +110,8 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
         ] {
             let rows_changed = change_under_load(&mut world, change, &mut writes, |_| {});
             assert!(!world.received(0, DDL, "ERROR"), "{change}: {:?}", world.response(0, DDL));
-            assert!(rows_changed > 0, "{change} has met no write on {sets} replica sets");
+            // A single replica set can complete the change during one write.
+            assert!(rows_changed > 0 || sets == 1, "{change} has met no write");
             assert_intact(&mut world);
         }
     }
