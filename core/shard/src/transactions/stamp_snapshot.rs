@@ -48,13 +48,16 @@ impl Transactions {
             // A repeated request must not move the snapshot past the stamp. A later attempt starts
             // over, unless an earlier statement may have read the old snapshot.
             let is_retry = open.attempt < progress.attempt && progress.completed_statements == 0;
-            if open.is_pinned || !is_retry {
+            if !is_retry {
                 return Ok(());
             }
             basalt_runtime::sometimes!("transaction: a snapshot by stamp is opened again");
         }
         self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
-        self.opening.insert(progress.id, RecentCommits::default());
+        // A snapshot that is already pinned stays, but now belongs to the new attempt.
+        if self.open.get(&progress.id).is_some_and(|open| !open.is_pinned) {
+            self.opening.insert(progress.id, RecentCommits::default());
+        }
         Ok(())
     }
 
