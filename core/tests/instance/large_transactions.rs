@@ -306,13 +306,14 @@ fn follower_that_restarts_during_the_commit_gets_all_writes() {
 #[test]
 fn table_of_most_of_the_memory_is_rewritten_and_reloaded() {
     let mut session = loaded_replica_set(3);
-    let change_key = "alter table t drop constraint t_pkey, add primary key";
+    let change_key = "begin; alter table t drop constraint t_pkey, add primary key";
     // The rows with the same key are spilled at different times.
     let number =
         |first, last| format!("update t set v = id % 2399 where id between {first} and {last}");
     session.expect(&in_batches(ROWS, number), "UPDATE 50");
     session.expect(&format!("{change_key} (v)"), "ERROR 23505");
-    run_until(&mut session.world, &format!("{change_key} (v, id)"), |world| {
+    session.expect("rollback", "ROLLBACK");
+    run_until(&mut session.world, &format!("{change_key} (v, id); commit"), |world| {
         world.is_ready(0, OTHER)
     });
     assert!(session.world.received(0, OTHER, "ALTER TABLE"));
@@ -331,7 +332,8 @@ fn table_of_most_of_the_memory_is_rewritten_while_a_slot_exists() {
                        begin; alter table t alter v type bigint using v + id;
                        update t set v = -v where id = 2; delete from t where id = 3; commit";
         session.expect(rewrite, "COMMIT");
-        session.expect("alter table t alter v type int", "ALTER TABLE");
+        session.expect("alter table t alter v type int", "ERROR 53200");
+        session.expect("begin; alter table t alter v type int; commit", "COMMIT");
         let rows = ROWS * u32::from(sets);
         session.expect("select count(*) + 3 from t where v = id", &format!("\n{rows}\n"));
         let changes = "select string_agg(split_part(split_part(data, ' note', 1), ': ', 3), ', ')

@@ -687,6 +687,7 @@ fn relation_created_from_a_query_keeps_a_domain_unless_it_rejects_padding() {
 fn conflict_with_a_rewrite_names_its_cause() {
     const READER: ConnId = ConnId(1);
     const OWNER: ConnId = ConnId(2);
+    disable_replays();
     let mut conflicts = 0;
     for delay_ms in 0..20 {
         let mut world = world::cluster_of(1, 1, |_| {});
