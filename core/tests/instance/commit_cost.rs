@@ -77,7 +77,9 @@ fn statement_of_a_migration_needs_one_wal_write_per_step() {
     for (sql, writes_max, requests_max) in [
         ("create table t (id int primary key, a int, b int)", 3, 1),
         ("create index on t (a)", 6, 6),
-        ("create unique index on t (b)", 6, 8),
+        ("begin; create unique index on t (b); commit", 6, 8),
+        // An online build also installs an index table, scans twice and locks for the switch.
+        ("create unique index on t (a)", 8, 16),
     ] {
         let before = writes(&world);
         SENT.take();

@@ -441,8 +441,8 @@ fn failed_unique_index_is_removed_from_all_replicas() {
     assert!(refused.contains("23505"), "{refused}");
     world.check_stores();
     assert!(world.returns(leader, LONG, "update t set v = id where id >= 19999", "UPDATE 2"));
-    // A concurrent write waits for the build and is then checked against the new index.
-    world.query(leader, LONG, "create unique index by_v on t (v)");
+    // A concurrent write waits for a build in a block, and is then checked against the new index.
+    world.query(leader, LONG, "begin; create unique index by_v on t (v); commit");
     while world.usage(leader).indexes_under_way == 0 {
         assert!(!world.received(leader, LONG, "CREATE INDEX"), "the index was built in one turn");
         world.run(Duration::from_micros(20));
