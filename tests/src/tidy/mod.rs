@@ -318,7 +318,7 @@ const THREAD_LOCAL_STATE: [&str; 11] = [
     "core/base/src/format.rs",
     "core/runtime/src/probe.rs",
     // Interned definitions, whose construction charges no steps.
-    "core/types/src/collation/mod.rs",
+    "core/types/src/collation/collated.rs",
     "core/types/src/collation/prefix.rs",
     "core/types/src/composite.rs",
     "core/types/src/interned.rs",

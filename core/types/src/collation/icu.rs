@@ -5,6 +5,10 @@ use icu_collator::CollatorBorrowed;
 use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, MaxVariable, Strength};
 use icu_locale_core::Locale;
 
+/// The locales of the predefined ICU collations. A position determines an OID, so new locales must
+/// be appended.
+pub(super) static LOCALES: &str = include_str!("locales.txt");
+
 /// The keywords of ICU's older syntax, as in `de@collation=phonebook`, with their BCP 47 forms.
 const LEGACY_WORDS: &[(&str, &str)] = &[
     ("collation", "co"),

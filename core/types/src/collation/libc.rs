@@ -5,7 +5,9 @@
 //! punctuation and symbols other than currency signs are ignored, so that `de la` sorts next to
 //! `dela`. Strings that differ only in those characters are ordered by their bytes.
 
-use super::LOCALES;
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use super::icu::LOCALES;
 
 /// The ICU settings for all locales of the C library.
 const SETTINGS: &str = "u-ka-shifted-kv-symbol";
@@ -58,4 +60,18 @@ impl<'a> LibcName<'a> {
         let parts = [language, script, territory, SETTINGS];
         Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("-")
     }
+}
+
+/// Parses the name of a locale of the C library, which is the value of `property`.
+pub(super) fn parse_libc_name<'a>(name: &'a str, property: &str) -> SqlResult<LibcName<'a>> {
+    let hint = "Use a name such as \"en_US.UTF-8\" or \"C\".";
+    let Some(parsed) = LibcName::parse(name) else {
+        let message = format!("invalid {property} locale name: \"{name}\"");
+        return Err(SqlError::new(SqlState::WrongObjectType, message).with_hint(hint));
+    };
+    if !parsed.allows_utf8() {
+        let message = format!("encoding \"UTF8\" does not match locale \"{name}\"");
+        return Err(SqlError::new(SqlState::InvalidParameterValue, message).with_hint(hint));
+    }
+    Ok(parsed)
 }

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct, wire_tags};
 
-use super::libc::LibcName;
-use super::{Collation, CollationDef, DEFAULT_NAME, DEFAULT_OID, icu};
+use super::collated::{Collation, CollationDef, DEFAULT_NAME, DEFAULT_OID};
+use super::icu;
+use super::libc::{LibcName, parse_libc_name};
 
 /// The character classification (`LC_CTYPE`) of a database's default collation. It determines which
 /// characters are letters and have a case.
@@ -113,20 +114,6 @@ impl LocaleOptions {
         icu::collator(&id)?;
         Ok(DatabaseLocale { icu_locale: Some(id), ..locale })
     }
-}
-
-/// Parses the name of a locale of the C library, which is the value of `property`.
-pub(super) fn parse_libc_name<'a>(name: &'a str, property: &str) -> SqlResult<LibcName<'a>> {
-    let hint = "Use a name such as \"en_US.UTF-8\" or \"C\".";
-    let Some(parsed) = LibcName::parse(name) else {
-        let message = format!("invalid {property} locale name: \"{name}\"");
-        return Err(SqlError::new(SqlState::WrongObjectType, message).with_hint(hint));
-    };
-    if !parsed.allows_utf8() {
-        let message = format!("encoding \"UTF8\" does not match locale \"{name}\"");
-        return Err(SqlError::new(SqlState::InvalidParameterValue, message).with_hint(hint));
-    }
-    Ok(parsed)
 }
 
 /// Returns the UTF-8 locale for the language in `value`, which is that of an environment variable

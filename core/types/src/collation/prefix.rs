@@ -15,8 +15,6 @@ use std::collections::BTreeMap;
 
 use icu_collator::CollatorBorrowed;
 
-use super::Collation;
-
 /// The byte that ends the primary weights in a sort key.
 const LEVEL_SEPARATOR: u8 = 0x01;
 /// The number of characters that can precede the last one of an unfinished contraction. The longest
@@ -39,34 +37,34 @@ enum Contractions {
 }
 
 thread_local! {
-    /// The characters that have been probed, by the address of their collation.
+    /// The characters that have been probed, by the address of their collator.
     static PROBED: RefCell<BTreeMap<(usize, char), Contractions>> =
         const { RefCell::new(BTreeMap::new()) };
 }
 
-impl Collation {
-    /// Returns the bytes with which the sort key of every string starts that starts with `prefix`,
-    /// or `None` if the collation compares bytes.
-    pub fn sort_key_prefix(self, prefix: &str) -> Option<Vec<u8>> {
-        let collator = self.0.collator.as_ref()?;
-        let contractions = |c: &char| {
-            PROBED.with_borrow_mut(|probed| {
-                let key = (std::ptr::from_ref(self.0).addr(), *c);
-                *probed.entry(key).or_insert_with(|| probe(collator, *c))
-            })
-        };
-        let mut characters = Vec::from_iter(prefix.chars().take(PREFIX_CHARACTERS_MAX));
-        while let Some((last, before)) = characters.split_last() {
-            let mut context = before.iter().rev().take(CONTEXT_CHARACTERS);
-            if contractions(last) == Contractions::None
-                && context.all(|c| contractions(c) != Contractions::WithLetters)
-            {
-                break;
-            }
-            characters.pop();
+/// Returns the bytes with which the sort key of every string starts that starts with `prefix`. The
+/// `collator` must be interned, because its address identifies it.
+pub(super) fn sort_key_prefix(
+    collator: &'static CollatorBorrowed<'static>,
+    prefix: &str,
+) -> Vec<u8> {
+    let contractions = |c: &char| {
+        PROBED.with_borrow_mut(|probed| {
+            let key = (std::ptr::from_ref(collator).addr(), *c);
+            *probed.entry(key).or_insert_with(|| probe(collator, *c))
+        })
+    };
+    let mut characters = Vec::from_iter(prefix.chars().take(PREFIX_CHARACTERS_MAX));
+    while let Some((last, before)) = characters.split_last() {
+        let mut context = before.iter().rev().take(CONTEXT_CHARACTERS);
+        if contractions(last) == Contractions::None
+            && context.all(|c| contractions(c) != Contractions::WithLetters)
+        {
+            break;
         }
-        Some(primary_weights(collator, &String::from_iter(characters)))
+        characters.pop();
     }
+    primary_weights(collator, &String::from_iter(characters))
 }
 
 /// Returns the contractions that begin with `first`.
