@@ -93,7 +93,7 @@ def answers(node):
     with connect(node) as db, db.transaction(force_rollback=True):
         found = {table: rows(db, table) for table in TABLES.split()}
         for name, kind in db.execute(INDEXED_COLUMNS).fetchall():
-            key = value(db, f"SELECT quote_literal({name}) FROM every_type WHERE id = 7")
+            key = value(db, f"SELECT format('%L', {name}) FROM every_type WHERE id = 7")
             query = f"SELECT id FROM every_type_cold WHERE {name} = {key}::{kind}"
             found[name] = sorted(number for (number,) in db.execute(query))
         has_format_4 = value(db, "SELECT to_regnamespace('lab') IS NOT NULL")
