@@ -154,6 +154,8 @@ pub struct SideEffects {
     pub reads_connection: bool,
     /// Whether the statement may call `set_config` for a change that ends with its transaction.
     pub sets_locally: bool,
+    /// Whether the statement calls `set_config`.
+    pub changes_settings: bool,
 }
 
 /// The row locks that a statement takes in addition to those of its writes.

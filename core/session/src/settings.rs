@@ -565,6 +565,12 @@ impl Settings {
         self.at_transaction_start = Some(self.overrides.current.clone());
     }
 
+    /// Makes the custom settings that were defined after `earlier` unknown again, which a rollback
+    /// does not.
+    pub fn forget_names_since(&mut self, earlier: &SettingOverrides) {
+        self.overrides.custom_names = earlier.custom_names.clone();
+    }
+
     /// Restores the `SET` values saved at a savepoint.
     pub fn rollback_to_savepoint(&mut self, overrides: SettingOverrides) {
         let custom_names = self.overrides.custom_names.clone();

@@ -99,11 +99,12 @@ fn check_writes_survive_their_leader(mut cluster: Forwarding) {
         cluster.assert_received("UPDATE 1");
         cluster.expect("select 'v=' || v from t where id = 1", &format!("v={count}"));
     }
-    for (outcome, is_replicated) in [("COMMIT", true), ("40001", false)] {
+    // A commit that was not replicated is replayed.
+    for (count, is_replicated) in [(3, true), (4, false)] {
         cluster.expect("begin; update t set v = v + 1 where id = 1", "UPDATE 1");
         cluster.lose_leader("commit", is_replicated);
-        cluster.assert_received(outcome);
-        cluster.expect("select 'v=' || v from t where id = 1", "v=3");
+        cluster.assert_received("COMMIT");
+        cluster.expect("select 'v=' || v from t where id = 1", &format!("v={count}"));
     }
     cluster.world.check_stores();
 }

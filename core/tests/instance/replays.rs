@@ -255,3 +255,60 @@ fn a_replayed_claim_takes_the_same_jobs() {
         ));
     });
 }
+
+#[test]
+fn no_route_shows_the_client_a_value_that_a_replay_changes() {
+    let mut cluster = Cluster::one_replica_set();
+    let value = "(select '<' || v || '>' from h where id = $1)";
+    let copy = format!("a: do $$ begin perform set_config('a.v', {value}, true); end $$ => DO");
+    for shown in [
+        format!("{copy}\n a: show a.v => <10>"),
+        format!("{copy}\n a: select pg_try_advisory_lock(7), current_setting('a.v') => <10>"),
+        format!(
+            "a: savepoint s; do $$ begin raise 'no' using hint = {value}; end $$ => <10>
+             a: rollback to s => ROLLBACK"
+        ),
+    ] {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin => BEGIN
+             {shown}
+             {OVERWRITE}
+             a: update h set v = 0 where id = $1 => 40001
+             a: rollback => ROLLBACK"
+        ));
+    }
+}
+
+#[test]
+fn a_statement_with_a_session_lock_loses_no_other_effect() {
+    for (other, outcome) in [
+        ("1", "COMMIT"),
+        ("set_config('a.v', 'x', true)", "cannot be undone"),
+        ("pg_notify('news', '')", "cannot be undone"),
+    ] {
+        Cluster::one_replica_set().run(&format!(
+            "{ROWS}
+             a: begin; {SIGN}
+             a: select pg_advisory_lock(1), {other} => SELECT 1
+             a: select current_setting('b.v', true); set local b.v = 1 => SET
+             a: update h set v = 0 where id = $2 => UPDATE 1
+             {OVERWRITE}
+             a: commit => {outcome}"
+        ));
+    }
+}
+
+#[test]
+fn statement_timeout_bounds_a_replay() {
+    Cluster::one_replica_set().run(&format!(
+        "{ROWS}
+         a: begin; {SIGN}
+         a: select pg_sleep(0.25) => SELECT 1
+         a: savepoint s; set local statement_timeout = 100 => SET
+         {OVERWRITE}
+         a: update h set v = 0 where id = $1 => 57014
+         a: rollback to s => ROLLBACK
+         a: select 1 => the transaction was lost"
+    ));
+}

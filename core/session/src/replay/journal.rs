@@ -3,7 +3,7 @@
 //! Whatever the journal cannot express makes it [give up](Journal::give_up). As a safeguard, it also
 //! does so if the transaction has completed a statement that it has not seen.
 
-use std::hash::{Hash, Hasher};
+use std::hash::Hasher;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Budget, ColumnFormats, Memory};
 use basalt_parser::SessionStmt;
+use basalt_pgwire::{Severity, backend};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -155,6 +156,9 @@ pub(crate) struct Journal {
     /// The transaction's completed statements and lasting calls after the last step.
     pub(super) completed: u64,
     pub(super) lasting_calls: u64,
+    /// Whether a step may have copied values from rows into settings. An answer that shows settings
+    /// and is not recorded could then differ unnoticed.
+    pub(super) has_computed_settings: bool,
     /// The position in the output from which the replies to the current request are held back.
     revisable_from: Option<u64>,
     /// The new tag of a revised reply whose `CommandComplete` has yet to be written.
@@ -184,6 +188,7 @@ impl Journal {
         }
         self.state = if self.bytes_max > 0 { JournalState::Recording } else { JournalState::Off };
         (self.completed, self.lasting_calls, self.revised_tag) = (0, 0, None);
+        self.has_computed_settings = false;
     }
 
     /// Discards the journal of a block that has ended.
@@ -349,7 +354,9 @@ impl Journal {
         match result {
             Ok(tag) => hasher.write_u64(tag.rows.unwrap_or(u64::MAX)),
             Err(error) => {
-                (error.state.code(), &error.message, &error.fields.detail).hash(&mut hasher)
+                let mut message = Vec::new();
+                backend::error_response(&mut message, Severity::Error, error);
+                hasher.write(&message);
             }
         }
         Some(hasher.finish128().as_u128())
@@ -369,11 +376,18 @@ pub(crate) fn record_execution(
     let ClientStream { journal, out, .. } = client;
     let drawn = &mut transaction.draws.borrow_mut().drawn;
     let access = &prepared.access;
+    let reads_rows = access.tables().next().is_some();
+    journal.has_computed_settings |=
+        runs_routines(prepared) || access.effects.changes_settings && reads_rows;
     if transaction.lasting_calls.get() != journal.lasting_calls {
-        // A call that depends on no row, such as that for an advisory lock, simply stays in effect.
-        if access.tables().next().is_some()
-            || access.effects.uses_sequences
-            || runs_routines(prepared)
+        // A call that depends on no row, such as that for an advisory lock, simply stays in effect
+        // if its statement does nothing else.
+        let effects = &access.effects;
+        if reads_rows
+            || journal.has_computed_settings
+            || effects.uses_sequences
+            || effects.changes_settings
+            || effects.notifies
         {
             return journal.give_up(Obstacle::LastingEffect);
         }

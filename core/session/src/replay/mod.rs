@@ -22,6 +22,7 @@ pub(crate) mod contested_reads;
 pub(crate) mod journal;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableFilter};
 use basalt_parser::SessionStmt;
@@ -32,7 +33,7 @@ use basalt_runtime::Mono;
 use self::journal::{JournalMark, JournalState, Obstacle, Step, is_incidental};
 use crate::contention::{Contention, contested_table};
 use crate::engine::{Conflict, Engine, InterruptReason, LockReleaseScope, Restart, Tag};
-use crate::execution;
+use crate::execution::{self, Execution};
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
 use crate::retry::{RetryPolicy, RetryScope, is_conflict};
@@ -62,6 +63,18 @@ pub(crate) struct Replays {
     retries: RetryPolicy,
     /// The time of the first failure.
     began: Mono,
+    /// The `statement_timeout` of the client's statement, which bounds all its replays.
+    timeout: Option<Duration>,
+}
+
+impl Replays {
+    /// Returns the time that remains at `now`, or fails with `57014` if there is none.
+    fn remaining(&self, now: Mono) -> SqlResult<Option<Duration>> {
+        match self.timeout.map(|timeout| timeout.saturating_sub(now.since(self.began))) {
+            Some(Duration::ZERO) => Err(InterruptReason::TimedOut.error()),
+            remaining => Ok(remaining),
+        }
+    }
 }
 
 /// The statements of a conflict that reaches the client.
@@ -90,15 +103,21 @@ impl<E: Engine> Session<E> {
     ) -> Attempt {
         let Some(transaction) = &self.context.transaction else { return self.attempt() };
         let journal = &mut self.client.journal;
-        let is_rollback = matches!(prepared.plan, Plan::Session(SessionStmt::RollbackTo { .. }));
-        if let Some(obstacle) = Obstacle::of(prepared) {
-            journal.give_up(obstacle);
-        } else if transaction.completed_statements() != journal.completed && !is_rollback {
-            journal.give_up(Obstacle::OtherStatement);
-        } else if matches!(prepared.plan, Plan::Session(SessionStmt::SetConstraints { .. }))
-            && transaction.deferred_triggers.borrow().has_pending()
+        let has_gap = transaction.completed_statements() != journal.completed;
+        let is_unrecorded = match &prepared.plan {
+            Plan::Session(SessionStmt::RollbackTo { .. }) => false,
+            Plan::Session(SessionStmt::Show { .. } | SessionStmt::ShowAll) => {
+                has_gap || journal.has_computed_settings
+            }
+            Plan::Session(SessionStmt::SetConstraints { .. }) => {
+                has_gap || transaction.deferred_triggers.borrow().has_pending()
+            }
+            _ => has_gap,
+        };
+        if let Some(obstacle) =
+            Obstacle::of(prepared).or(is_unrecorded.then_some(Obstacle::OtherStatement))
         {
-            journal.give_up(Obstacle::OtherStatement);
+            journal.give_up(obstacle);
         }
         journal.time = self.engine.wall();
         // Without this, a forwarded statement would get the time at which it is executed.
@@ -173,6 +192,7 @@ impl<E: Engine> Session<E> {
                 contention: Contention::default(),
                 retries,
                 began: self.engine.now(),
+                timeout: self.settings.borrow().timeouts().statement,
             })
         });
         if !self.may_replay(&error, replays) {
@@ -203,7 +223,11 @@ impl<E: Engine> Session<E> {
             }
             block.savepoints = savepoints;
             self.engine.roll_back(&block.transaction);
-            self.client.journal.state = JournalState::Lost(error.clone());
+            self.client.journal.state = JournalState::Lost(match is_conflict(&error) {
+                true => error.clone(),
+                false => SqlError::new(SqlState::SerializationFailure, "the transaction was lost")
+                    .with_detail(format!("Its replay after a conflict failed: {}", error.message)),
+            });
             return Err(error);
         }
         basalt_runtime::sometimes!("replay: a transaction continues");
@@ -308,7 +332,8 @@ impl<E: Engine> Session<E> {
             self.context.statement_time = Some(step.time);
             self.reserve(Some(&step.prepared), Some(replays));
             let start = self.client.position_of(self.client.out.bytes.len());
-            let repeated = self.repeat(at, &step).await;
+            let timeout = replays.remaining(self.engine.now()).map_err(Stop::Failed)?;
+            let repeated = self.repeat(at, &step, timeout).await;
             // The client has already had the notices of this step.
             if let Some(start) = self.client.offset_of(start) {
                 self.client.replace_output(start..self.client.out.bytes.len(), &[]);
@@ -343,6 +368,8 @@ impl<E: Engine> Session<E> {
         };
         let failed = self.block.as_ref().expect("the block is open").transaction.clone();
         let transaction = self.wait_for(engine.restart(&failed, restart, &shared.interrupt)).await;
+        // The replay repeats the values that it has drawn from these versions.
+        transaction.unlocked_sequences.replace(failed.unlocked_sequences.take());
         self.enter(&transaction);
         let block = self.block.as_mut().expect("the block is open");
         (block.transaction, block.state) = (transaction, BlockState::Open);
@@ -352,6 +379,7 @@ impl<E: Engine> Session<E> {
         block.memory.shrink_to(0);
         self.context.sequences.replace(block.sequences.clone());
         runner::end_transaction(&self.context, block.settings.clone(), false);
+        self.settings.borrow_mut().forget_names_since(&block.settings);
         self.settings.borrow_mut().begin_transaction();
         if let Some(modes) = block.chained_modes.clone() {
             self.settings.borrow_mut().chain_modes(modes)?;
@@ -361,10 +389,7 @@ impl<E: Engine> Session<E> {
         if is_deadlock && let Some(release) = engine.release_locks(pid, all) {
             release.await;
         }
-        let timeout = self.settings.borrow().timeouts().statement;
-        if timeout.is_some_and(|timeout| engine.now() >= replays.began + timeout) {
-            return Err(InterruptReason::TimedOut.error());
-        }
+        replays.remaining(engine.now())?;
         if cause.is_table_changed() {
             self.refresh_catalog(cause).await?;
         }
@@ -380,8 +405,14 @@ impl<E: Engine> Session<E> {
         self.wait_for(engine.lock_contested(context, tables, &shared.interrupt)).await
     }
 
-    /// Runs `step`, which has the index `at`, and compares its answer with the recorded one.
-    async fn repeat(&mut self, at: usize, step: &Step) -> Result<Repeated, Stop> {
+    /// Runs `step`, which has the index `at`, within `timeout`, and compares its answer with the
+    /// recorded one.
+    async fn repeat(
+        &mut self,
+        at: usize,
+        step: &Step,
+        timeout: Option<Duration>,
+    ) -> Result<Repeated, Stop> {
         let stop = |error: SqlError| match is_incidental(&error) || is_conflict(&error) {
             true => Stop::Failed(error),
             false => Stop::Changed(at),
@@ -402,16 +433,17 @@ impl<E: Engine> Session<E> {
         transaction.draws.borrow_mut().repeat(recorded, is_sent);
         let mut rows = SpooledRows::new(&self.client.spools);
         let execution = execution(&self.context, &self.settings, &prepared, &params, &formats);
+        let execution = Execution { timeout, ..execution };
         let (result, mark) =
             execution::run_into(&mut self.client, &*self.engine, execution, &mut rows, true).await;
         let draws = transaction.draws.borrow_mut().end_repetition();
+        if transaction.lasting_calls.get() > 0 || transaction.has_draft() {
+            return Err(Stop::Changed(at));
+        }
         if let Err(error) = &result
             && (is_incidental(error) || is_conflict(error))
         {
             return Err(Stop::Failed(error.clone()));
-        }
-        if transaction.lasting_calls.get() > 0 || transaction.has_draft() {
-            return Err(Stop::Changed(at));
         }
         let notices = &self.client.out.bytes[mark..];
         let answer = self.client.journal.hash(&rows, notices, &result).ok_or(Stop::Changed(at))?;

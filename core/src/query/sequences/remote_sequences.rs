@@ -369,7 +369,11 @@ pub fn check_sequence_unchanged(
         return Ok(());
     };
     match sequence_version(replicas, context, id) {
-        Some(version) if version != used => Err(concurrent_change()),
+        Some(version) if version != used => {
+            // A replay would combine the values of both versions.
+            context.count_lasting_calls(1);
+            Err(concurrent_change())
+        }
         _ => Ok(()),
     }
 }

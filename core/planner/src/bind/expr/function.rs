@@ -288,6 +288,7 @@ impl Binder<'_> {
         self.record_call_effects(&name.name);
         if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
             self.access.effects.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
+            self.access.effects.changes_settings = true;
         }
         if let (true, Some(arg)) = (FUNCTIONS.contains(&&*name.name), args.first()) {
             self.exprs.record_object_literal(arg, SqlType::Regclass);
