@@ -138,6 +138,7 @@ fn a_paused_coordinator_does_not_take_a_forgotten_commit_for_an_abort() {
 
 #[test]
 fn a_participant_that_has_reported_no_vote_refuses_a_late_prepare() {
+    disable_replays();
     let (mut world, _) = with_open_transaction();
     world.nodes[0].delay_requests_to = Some(2);
     world.query(0, A, "commit");

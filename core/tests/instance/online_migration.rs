@@ -185,6 +185,7 @@ fn statement_does_not_read_a_bucket_that_arrived_after_its_snapshot() {
 
 #[test]
 fn handover_aborts_a_transaction_only_after_its_timeout() {
+    disable_replays();
     let mut cluster = Cluster::new();
     let update = "update t set v = 1 where w = 1 and id = 1";
     let timeout = "alter system set governor_handover_timeout = 2";

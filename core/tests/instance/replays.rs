@@ -44,10 +44,10 @@ fn a_conflict_that_changes_no_answer_is_hidden() {
 #[test]
 fn a_replay_repeats_what_was_drawn() {
     on_both(|cluster| {
-        let shown = "'<' || concat_ws(' ', id, r, u, c, s, n) || '>'";
+        let shown = "'<' || concat_ws(' ', id, r, u, c, s, n, b) || '>'";
         cluster.run(&format!(
             "{ROWS}
-             c: create table d (id serial primary key, r float8 default random(), u uuid default gen_random_uuid(), c timestamptz default clock_timestamp(), s timestamptz default statement_timestamp(), n timestamptz default now()) => CREATE
+             c: create table d (id serial primary key, r float8 default random(), u uuid default gen_random_uuid(), c timestamptz default clock_timestamp(), s timestamptz default statement_timestamp(), n timestamptz default now(), b int default random(1, 1000000)) => CREATE
              c: listen news => LISTEN
              a: begin => BEGIN
              a: {SIGN}

@@ -91,9 +91,15 @@ fn sort(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Record(Record::new(row.ty(), vec![sorted])))
 }
 
+/// Returns the random number generator of one call, which a replay of its transaction gets again.
+fn generator(context: &EvalContext) -> basalt_runtime::Rng {
+    let fresh = context.rng.borrow_mut().next_u64();
+    basalt_runtime::Rng::from_u64(context.catalog.map_or(fresh, |of| of.draw_random(fresh)))
+}
+
 /// Returns at most `count` of `items` in a random order, by a partial Fisher-Yates shuffle.
 fn sample<T>(mut items: Vec<T>, count: usize, context: &EvalContext) -> Vec<T> {
-    let (mut rng, length) = (context.rng.borrow_mut(), items.len());
+    let (mut rng, length) = (generator(context), items.len());
     for at in 0..count.min(length) {
         items.swap(at, at + rng.below((length - at) as u64) as usize);
     }
@@ -119,7 +125,7 @@ fn random(args: &[Datum], context: &EvalContext) -> SqlResult<i64> {
         let message = "lower bound must be less than or equal to upper bound";
         return Err(SqlError::new(SqlState::InvalidParameterValue, message));
     }
-    let mut rng = context.rng.borrow_mut();
+    let mut rng = generator(context);
     let offset = match high.abs_diff(low).checked_add(1) {
         Some(count) => rng.below(count),
         None => rng.next_u64(),

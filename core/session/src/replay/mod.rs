@@ -32,6 +32,7 @@ use basalt_runtime::Mono;
 
 use self::journal::{JournalMark, JournalState, Obstacle, Step, is_incidental};
 use crate::contention::{Contention, contested_table};
+use crate::draws::DrawSource;
 use crate::engine::{Conflict, Engine, InterruptReason, LockReleaseScope, Restart, Tag};
 use crate::execution::{self, Execution};
 use crate::message_loop::{Session, execution};
@@ -198,6 +199,7 @@ impl<E: Engine> Session<E> {
         if !self.may_replay(&error, replays) {
             return Err(error);
         }
+        self.protect_claims(&error);
         let block = self.block.as_mut().expect("the journal belongs to a block");
         let (state, mut savepoints) = (block.state, std::mem::take(&mut block.savepoints));
         let (mut cause, mut has_ended) = (error.clone(), attempt.has_ended);
@@ -284,6 +286,19 @@ impl<E: Engine> Session<E> {
         let timeout = self.client.sessions.limits.retry_timeout;
         let is_recent = replays.retries.allows_within(error, self.engine.now(), timeout);
         (is_contended || is_recent) && !self.client.has_failed()
+    }
+
+    /// Makes the block's `SKIP LOCKED` claims reserve their conditions from now on, if they can have
+    /// caused the conflict `error`. A commit that fails loses its locks, so another worker may take
+    /// the job before the replay does.
+    fn protect_claims(&self, error: &SqlError) {
+        let (Some(table), journal) = (contested_table(error), &self.client.journal) else { return };
+        let contested = &mut self.client.sessions.contested_reads.borrow_mut();
+        for step in &journal.steps {
+            if journal.draws[step.draws.clone()].iter().any(|of| of.source == DrawSource::Claim) {
+                contested.learn_from_failure(step, TableFilter::of(&[table]), self.engine.wall());
+            }
+        }
     }
 
     /// Notes that the answer of the step `at` has changed after the conflict `error`.
