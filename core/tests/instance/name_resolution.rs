@@ -140,13 +140,14 @@ fn added_column_cannot_capture_a_stored_name() {
 }
 
 #[test]
-fn inlined_function_can_be_changed_only_in_an_index() {
+fn inlined_function_can_be_changed_except_in_a_domain() {
     let replace = "a: create or replace function f(int) returns bool immutable return $1 >";
     run_on_one_and_three(&format!(
         "{replace} 0 => CREATE FUNCTION
          a: alter table t add constraint c check (f(v)) => ALTER TABLE
          {replace} 0 => CREATE FUNCTION
-         {replace} 1 => 0A000
+         {replace} 1 => CREATE FUNCTION
+         a: insert into t values (9, 1) => 23514
          a: alter table t drop constraint c; create index i on t (f(v)) => CREATE INDEX
          {replace} 2 => CREATE FUNCTION
          a: drop index i; create domain d int check (f(value)) => CREATE DOMAIN

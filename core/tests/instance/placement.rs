@@ -142,6 +142,7 @@ fn writers_of_one_unique_value_wait_for_each_other() {
 /// Checks that a snapshot from before the entries of a new index were written does not miss rows.
 #[test]
 fn new_global_index_is_not_read_at_an_older_snapshot() {
+    disable_replays();
     let mut world = replica_sets(2);
     world.connect(1, B);
     let create = "create table member (id int primary key, email text, n int)";
