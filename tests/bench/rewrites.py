@@ -85,6 +85,8 @@ def main():
         db.execute("CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, code int, n int)")
         keys = f"generate_series(1, {arguments.rows})"
         db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM {keys} g")
+        # The first write waits for the load to settle, which is no cost of a rewrite.
+        db.execute("UPDATE t SET n = 0 WHERE id = 1")
         print("seconds     CPU wait (ms)  errors change")
         acknowledged = 0
         for change in filter(re.compile(arguments.only).search, CHANGES):
