@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::error::RivalStatement;
 use basalt_base::format::FormatVersion;
 use basalt_base::{TableId, UserId, wire_struct};
 
-use crate::activity::WaitEvent;
-use crate::statistics::StatementKey;
+use crate::statement_key::StatementKey;
 
 /// The first format in which instances report conflicts to each other.
 pub const FORMAT: FormatVersion = FormatVersion(5);
@@ -89,19 +87,6 @@ impl ConflictTotals {
     }
 }
 
-/// The news of a lock wait for the instance of the waiting session, which knows its statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockWaitNews {
-    pub pid: i32,
-    pub event: WaitEvent,
-    pub waited_us: u64,
-    /// Whether the wait has ended. If not, it has just become long.
-    pub has_ended: bool,
-    pub table: Option<TableId>,
-    /// The statement that has written the row.
-    pub rival: Option<RivalStatement>,
-}
-
 wire_struct!(ConflictKey { statement, rival, table });
 wire_struct!(ConflictRecord {
     text,
@@ -115,7 +100,6 @@ wire_struct!(ConflictRecord {
 });
 wire_struct!(Conflicts { pairs });
 wire_struct!(ConflictTotals { failures, replays, lock_wait_us });
-wire_struct!(LockWaitNews { pid, event, waited_us, has_ended, table, rival });
 
 #[cfg(test)]
 mod tests {

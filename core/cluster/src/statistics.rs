@@ -14,6 +14,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{BucketId, DatabaseId, TableId, UserId, Wire, wire_struct};
 
 use crate::conflicts::{ConflictTotals, Conflicts};
+pub use crate::statement_key::StatementKey;
 
 /// The maximum number of statements that one instance tracks, which is `pg_stat_statements.max`.
 pub const STATEMENTS_MAX: usize = 5_000;
@@ -33,14 +34,6 @@ pub struct Statistics {
     /// The recent load of the busiest buckets of each instance.
     pub buckets: BTreeMap<(TableId, BucketId), BucketRates>,
     pub conflicts: Conflicts,
-}
-
-/// The identity of a row of `pg_stat_statements`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StatementKey {
-    pub query_id: i64,
-    pub user: UserId,
-    pub database: DatabaseId,
 }
 
 /// The normalized text of a statement and the totals of its executions.
@@ -199,7 +192,6 @@ wire_struct!(Statistics {
     #[since(5)]
     conflicts
 });
-wire_struct!(StatementKey { query_id, user, database });
 wire_struct!(StatementStatistics {
     text,
     totals,

@@ -38,6 +38,7 @@ mod lifting;
 mod optimizer;
 mod parts;
 mod prepare;
+mod reserved_params;
 pub mod row_identifier;
 mod system_relation;
 mod write_source;

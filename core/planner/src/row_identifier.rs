@@ -10,7 +10,7 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::window::{WindowCall, WindowKind};
 use basalt_types::{Datum, SqlType};
 
-use crate::bind::{OUTER_PARAM, SUBQUERY_PARAM};
+use crate::reserved_params::{OUTER_PARAM, SUBQUERY_PARAM};
 
 /// The offsets of handles. The identifier of a row has an offset of at most `0x8000`, and
 /// PostgreSQL gives the highest offsets special meanings.

@@ -31,7 +31,9 @@ mod feed;
 mod format;
 mod format_history;
 mod history;
+mod history_state;
 mod mirror;
+mod mirror_log;
 mod patched_entries;
 mod schema;
 mod shared_entry;
@@ -62,7 +64,7 @@ use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseR
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
-pub use mirror::MirrorLog;
+pub use mirror_log::MirrorLog;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
@@ -117,7 +119,7 @@ pub struct ShardReplica {
     committed_as_leader: LogIndex,
     commit_waiters: CommitWaiters,
     formats: FormatHistory,
-    history: history::History,
+    history: history_state::History,
     index_builds: Vec<IndexBuild>,
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The tables of these drafts that may have been [filled](ShardReplica::fill).

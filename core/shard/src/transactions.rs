@@ -52,12 +52,13 @@ mod follower;
 mod global_writes;
 mod liveness;
 mod locking;
-mod mirror;
+pub mod mirror;
 mod missing_writes;
 mod overlay;
 mod past_snapshot;
 mod read_committed;
 mod recording;
+mod reservation_table;
 mod reservations;
 mod retained_snapshots;
 mod rollback;
@@ -101,9 +102,8 @@ pub use errors::{
     no_leader, not_repeatable, read_conflict, row_locked, rows_moved, schema_change_in_doubt,
     transaction_lost, with_conflict_of,
 };
-pub use mirror::{MirrorHold, MirrorReads, MirrorTransaction};
 use missing_writes::MissingWrites;
-pub use reservations::Turn;
+pub use reservation_table::Turn;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
@@ -126,7 +126,7 @@ pub struct Transactions {
     open: SortedMap<TransactionId, Box<OpenTransaction>>,
     pub locks: RowLocks,
     pub table_locks: TableLocks,
-    reservations: reservations::Reservations,
+    reservations: reservation_table::Reservations,
     /// The counter from which local transaction ids are allocated.
     next: Cell<u64>,
     /// The numbers of the open transactions that this instance's clients started.

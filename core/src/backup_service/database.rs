@@ -32,16 +32,13 @@ use bytes::Bytes;
 
 use super::applier::Applier;
 use super::importer::read_message;
+use super::restore_steps::{OWNER, finished_elsewhere, try_catalog_change};
 use super::stream::{Message, Row, Rows, Shape};
 use super::tables;
 use crate::ddl::databases::{has_oids, with_oids};
-use crate::ddl::statement::restore_database;
 use crate::feed::slots::{SlotClient, sync_with_ring, with_ring};
 use crate::state::InstanceHandle;
 use crate::wait;
-
-/// The owner of the progress row. Each restore has a table of its own for that.
-pub(super) const OWNER: &str = "restore";
 
 /// Executes `request`, and returns the encoded response.
 pub async fn handle(client: SlotClient<'_>, request: DatabaseRequest) -> SqlResult<Bytes> {
@@ -162,22 +159,6 @@ async fn change_catalog(client: SlotClient<'_>, request: RestoreRequest) -> SqlR
     try_catalog_change(client, request).await?.commit_in_place().await
 }
 
-/// Returns an open transaction that has made the change `request`.
-pub(super) async fn try_catalog_change(
-    client: SlotClient<'_>,
-    request: RestoreRequest,
-) -> SqlResult<Applier<'_>> {
-    let applier = Applier::begin(client.instance, client.interrupt, OWNER);
-    let changed = Box::pin(restore_database(applier.owners(), request)).await;
-    match changed {
-        Ok(()) => Ok(applier),
-        Err(error) => {
-            applier.roll_back();
-            Err(error)
-        }
-    }
-}
-
 /// Returns the messages in `changes`, each with its format, up to the first transaction after
 /// `until`.
 async fn read_messages(
@@ -212,10 +193,6 @@ struct Batch {
     /// The position to record, or `None` for copied rows, which can be written concurrently.
     position: Option<Bytes>,
     changes: Bytes,
-}
-
-pub(super) fn finished_elsewhere() -> SqlError {
-    SqlError::new(SqlState::SerializationFailure, "another session has finished the restore")
 }
 
 /// Writes the rows of `batch` that belong to the restore `id`, in one transaction.

@@ -19,6 +19,7 @@ pub mod live_copy;
 pub mod loader;
 pub mod net_order;
 pub mod producer;
+mod restore_steps;
 pub mod share;
 pub mod shared_statement;
 pub mod source_link;

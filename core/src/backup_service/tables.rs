@@ -20,7 +20,7 @@ use basalt_catalog::ddl::{ObjectName, PUBLIC_SCHEMA};
 use basalt_parser::identifiers::truncate_name;
 
 use super::applier::Applier;
-use super::database::{OWNER, finished_elsewhere, try_catalog_change};
+use super::restore_steps::{OWNER, finished_elsewhere, try_catalog_change};
 use crate::feed::slots::{SlotClient, with_ring};
 
 /// The first format in which tables can be restored.

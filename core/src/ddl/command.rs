@@ -11,7 +11,8 @@ use basalt_cluster::parameters::READ_ONLY;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, SessionContext, Tag, write_command};
 
-use super::statement::{Scope, apply, apply_and_commit, timeout_option, wait_deadline};
+use super::draft_steps::{timeout_option, wait_deadline};
+use super::statement::{Scope, apply, apply_and_commit};
 use super::{commit, concurrent_index, roles_and_parameters};
 use crate::errors::starting;
 use crate::read_only::is_read_only_for;

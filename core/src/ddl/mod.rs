@@ -37,6 +37,7 @@ pub mod concurrent_index;
 pub mod databases;
 pub mod decision;
 pub mod deferred_keys;
+mod draft_steps;
 mod filler;
 mod index_fill;
 pub(crate) mod message;

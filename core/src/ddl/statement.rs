@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, IndexId, SqlError, SqlResult, SqlState, TableId,
@@ -15,33 +14,29 @@ use basalt_catalog::ddl::restore::RestoreRequest;
 use basalt_catalog::ddl::{
     CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
 };
-use basalt_cluster::RingEntry;
 use basalt_cluster::draft::{Change, Draft, Resolution};
-use basalt_cluster::draft_registry::DraftEntry;
 use basalt_exec::Slice;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
-use basalt_expr::index_expression::is_always_computable;
 use basalt_parser::SessionStmt;
 use basalt_plan::{Ddl, Plan, Prepared};
-use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Call, LockWait, SessionContext, Transaction};
-use basalt_shard::transactions::transaction_lost;
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::{IndexDef, TableDef, TableRef};
+use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::backfill::RowAccess;
+use super::draft_steps::{lock_mode, reserve, unfilled_global_indexes, wait_deadline};
 use super::message::SequenceOperation;
 use super::revocation::{self, Revocation};
 use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{
     backfill, commit, databases, deferred_keys, index_fill, online, validation, yielding_lock,
 };
-use crate::errors::{no_leader, starting};
+use crate::errors::no_leader;
 use crate::query::statement::Statement;
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::side_effects::SideEffects;
@@ -49,7 +44,6 @@ use crate::read_only;
 use crate::readiness;
 use crate::replicas::Replicas;
 use crate::replicas::ring_view::RingView;
-use crate::rpc::propose::propose_repeatedly;
 use crate::state::{InstanceHandle, State};
 use crate::txn::locks::table_owners::Owners;
 use crate::wait::{self, unless_interrupted};
@@ -72,18 +66,6 @@ pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<(
         deferred_keys::make_immediate(owners, names).await?;
     }
     Ok(())
-}
-
-/// Returns the value of the `TIMEOUT` option of the statement of `call`, if it has one.
-pub(super) fn timeout_option(call: &Call<'_>) -> Option<Duration> {
-    if let Plan::Ddl(_, options) = &call.prepared.plan { options.timeout } else { None }
-}
-
-/// Returns the deadline of a wait for other instances that the statement of `call` starts now. Each
-/// wait needs its own, because the locks and the work on rows between them can take any time.
-pub(super) fn wait_deadline(instance: &InstanceHandle, call: &Call<'_>) -> Mono {
-    let env = &instance.borrow().env;
-    timeout_option(call).map_or(env.leader_wait_deadline(), |timeout| env.now.mono + timeout)
 }
 
 /// Runs the statement of `call` in a transaction of its own, and returns its notices. Each attempt
@@ -372,31 +354,6 @@ async fn apply_without_session(
     owners.install(stored.into_keys()).await
 }
 
-/// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft in
-/// `database` if it has none.
-pub(super) async fn reserve(
-    owners: Owners<'_>,
-    database: DatabaseId,
-    oids: u32,
-    deadline: Mono,
-) -> SqlResult<()> {
-    let Owners { instance, transaction, interrupt } = owners;
-    let versions = if transaction.has_draft() { oids.max(1) } else { 1 };
-    let entry =
-        RingEntry::Draft(DraftEntry::Reserve { transaction: transaction.id(), oids, versions });
-    // A lost response leaves only an unused reservation.
-    propose_repeatedly(instance, interrupt, &entry, deadline).await?;
-    let state = instance.borrow();
-    let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
-    let open = ring.drafts.open.get(&transaction.id()).ok_or_else(transaction_lost)?;
-    match &mut *transaction.draft.borrow_mut() {
-        Some(draft) if draft.opened_at != open.opened_at => return Err(transaction_lost()),
-        Some(draft) => draft.extend(open),
-        none => *none = Some(Box::new(Draft::new(ring, database, open))),
-    }
-    Ok(())
-}
-
 /// Returns the committed tables that `resolution` changes, in ID order, each with the lock that the
 /// change needs. `catalog` is that of `draft` before the change.
 fn required_locks(
@@ -470,32 +427,6 @@ fn with_partitions(catalog: &Catalog, id: TableId) -> Vec<TableId> {
     let find = |id: TableId| catalog.databases.table(id).cloned();
     let partitions = find(id).map(|table| descendants(&table, &find)).unwrap_or_default();
     partitions.iter().map(|partition| partition.id).chain([id]).collect()
-}
-
-/// Returns the lock for changing a table's definition from `old` to `new` without touching its
-/// rows.
-pub(super) fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
-    let Some(added) = new.indexes.strip_prefix(&old.indexes[..]) else {
-        return TableLockMode::Redefine;
-    };
-    let mut rest = TableDef { version: old.version, indexes: old.indexes.clone(), ..new.clone() };
-    // Writers need not know a new index expression, because their rows compute it on each read.
-    if new.columns.get(old.columns.len()..).is_some_and(|new| new.iter().all(is_always_computable))
-    {
-        rest.columns.truncate(old.columns.len());
-    }
-    rest.global_indexes.clone_from(&old.global_indexes);
-    rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
-    if rest != *old {
-        TableLockMode::Redefine
-    } else if new.constraints != old.constraints
-        || added.iter().any(|index| index.has_entries() || index.exclusion.is_some())
-    {
-        TableLockMode::ShareRowExclusive
-    } else {
-        // A local nonunique index does not restrict writes, so they continue while it is built.
-        TableLockMode::ShareUpdateExclusive
-    }
 }
 
 /// Adds `resolution` to the draft, whose tables are locked, and does its work on existing rows.
@@ -613,25 +544,6 @@ fn changed_tables(owners: Owners<'_>, ops: &[SchemaOp]) -> SqlResult<BTreeMap<Ta
             changed.filter_map(|id| ring.catalog.databases.table(id)).filter(|t| t.has_storage());
         tables.map(|table| (table.id, table.clone())).collect()
     })
-}
-
-/// Returns the global indexes of `tables` to which the statement's `ops` have given empty storage,
-/// each with its table and the ID of its index table.
-pub(super) fn unfilled_global_indexes<'t>(
-    tables: impl Iterator<Item = &'t TableRef>,
-    ops: &[SchemaOp],
-) -> Vec<(&'t TableRef, &'t IndexDef, TableId)> {
-    let is_emptied = |id: TableId| {
-        ops.iter().any(|op| matches!(op, SchemaOp::Truncate { table, .. } if table.id == id))
-    };
-    let mut unfilled = Vec::new();
-    for table in tables.filter(|table| table.has_global_indexes() && !is_emptied(table.id)) {
-        for index in &table.indexes {
-            let hidden = table.global_index(index.id).map(|global| global.table().id);
-            unfilled.extend(hidden.filter(|id| is_emptied(*id)).map(|id| (table, index, id)));
-        }
-    }
-    unfilled
 }
 
 /// Names the default tier in the request for a `table` that names an engine. Picodata shards such a

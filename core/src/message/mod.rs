@@ -44,7 +44,8 @@ pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyRes
 
 use basalt_base::codec::{CodecError, CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
-use basalt_cluster::conflicts::{self, LockWaitNews};
+use basalt_cluster::conflicts;
+use basalt_cluster::lock_wait_news::LockWaitNews;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_cluster::expiry_activity::ExpiryActivity;
+use basalt_cluster::history::{self, TableHistory};
 use basalt_session::Interrupt;
 use basalt_types::bucket::RowCounters;
 
@@ -141,6 +142,26 @@ impl State {
             self.env.collector.metrics.lock_wait_time.observe(self.env.now.mono.since(wait.began));
             self.report_wait(pid, &wait, true);
         }
+    }
+
+    /// Returns the history of the tables of which this instance leads a share.
+    fn table_histories(&self) -> BTreeMap<TableId, TableHistory> {
+        let is_reported =
+            self.is_shard_leader() && self.replicas.cluster_format() >= history::FORMAT;
+        let shard = self.replicas.shard.as_ref().filter(|_| is_reported);
+        let Some((shard, ring)) = shard.zip(self.replicas.ring.as_ref()) else {
+            return BTreeMap::new();
+        };
+        let tables = shard.store.tables().filter(|table| table.sequence().is_none());
+        let histories = tables.filter_map(|table| {
+            let defined = ring.definition_stamps.start(table.indexed_table().unwrap_or(table.id));
+            let bytes = shard.store.old_versions.table_bytes(shard.store.storage_id(table.id)?);
+            Some((
+                table.id,
+                TableHistory { start: shard.history_start(table)?.max(defined), bytes },
+            ))
+        });
+        histories.collect()
     }
 
     /// Returns this instance's sessions, waits, locks and counters.

@@ -11,6 +11,7 @@ pub mod definition_stamps;
 pub mod handovers;
 pub mod leader;
 pub mod mirror;
+mod mirror_access;
 pub mod ring;
 pub mod ring_replica;
 pub mod ring_view;

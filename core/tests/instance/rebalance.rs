@@ -239,6 +239,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
 /// a stale bucket map still routes to it.
 #[test]
 fn emptied_replica_set_rejects_stale_routes_immediately() {
+    disable_replays();
     let mut world = replica_sets(3);
     let off = "alter system set governor_move_buckets = false";
     assert!(world.returns(0, A, off, "ALTER SYSTEM"));
@@ -570,6 +571,7 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
 /// bucket has moved, and which knows nothing of the deletion.
 #[test]
 fn deleted_row_does_not_reappear_after_its_bucket_has_moved() {
+    disable_replays();
     for level in ["serializable", "read committed"] {
         let mut world = replica_sets(2);
         world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);

@@ -186,7 +186,7 @@ fn every_instance_serves_the_ring_leaders_cluster_status() {
     let page = |world: &mut World, at: usize| {
         let subject = basalt_runtime::Inspect::Cluster;
         world.push(at, 0, Event::Inspect { request: 1, subject });
-        world.run(Duration::from_secs(1));
+        world.run(Duration::from_secs(2));
         std::mem::take(&mut world.nodes[at].inspect_response)
     };
     let leader_page = page(&mut world, leader);

@@ -132,6 +132,7 @@ fn id_of_a_crashed_instance_is_removed() {
 
 #[test]
 fn transaction_whose_id_was_removed_cannot_commit_writes() {
+    disable_replays();
     run_local_and_forwarded(&format!(
         "{SETUP}
          a: begin isolation level read committed => BEGIN

@@ -172,6 +172,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "upgrade",
             "process",
             "status",
+            "provision",
             "debug_bundle",
             "demo",
             "plugin",
@@ -312,7 +313,9 @@ const BANNED_CALLS: [&[&str]; 6] = [
 
 /// The files of `core` that have thread-local state. That state outlives a simulated instance, so
 /// it must affect neither results nor the steps that a computation charges.
-const THREAD_LOCAL_STATE: [&str; 11] = [
+const THREAD_LOCAL_STATE: [&str; 12] = [
+    // The clock of `EXPLAIN ANALYZE`, which only a real host that records nothing installs.
+    "core/runtime/src/stopwatch.rs",
     // Probes, which the simulator or a test resets before use.
     "core/base/src/codec.rs",
     "core/base/src/format.rs",

@@ -80,17 +80,11 @@ use self::expr::subquery::{OuterScope, PendingMark};
 use self::expr::window::PendingWindow;
 use self::query::locking::LockingClause;
 use self::query::prelude::Prelude;
+pub use crate::reserved_params::{OUTER_PARAM, SUBQUERY_PARAM};
 
 /// The OID in the calls that read a page of a large transition table. No function has it.
 pub const TRANSITION_PAGE: u32 = 1;
 
-/// The first parameter index reserved during binding for the results of uncorrelated subqueries.
-/// The statement's own parameters have lower indexes. The planner later renumbers the reserved ones
-/// to follow them.
-pub const SUBQUERY_PARAM: usize = 1 << 20;
-/// The first parameter index reserved for correlated parameters, which pass an outer column into a
-/// subquery. This range follows that of [`SUBQUERY_PARAM`].
-pub const OUTER_PARAM: usize = 1 << 21;
 /// The first placeholder column index for aggregate results, used while a `SELECT` is bound.
 const AGGREGATE_COLUMN: usize = 1 << 24;
 /// The first placeholder column index for `GROUPING(…)` results. This range follows that of the

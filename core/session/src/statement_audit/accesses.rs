@@ -174,7 +174,7 @@ fn relation_uses(
         let used = uses
             .entry(id)
             .or_insert(RelationUse { privileges: Privileges::NONE, is_watched: false });
-        used.privileges = used.privileges | wanted;
+        used.privileges |= wanted;
         if let Some(table) = catalog.tables.get(id).filter(|_| !watchers.is_empty()) {
             used.is_watched |= is_granted(Securable::relation(table), wanted)
                 || column.is_some_and(|at| is_granted(Securable::column(table, at), wanted));

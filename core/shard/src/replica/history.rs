@@ -5,9 +5,7 @@
 //! replayed its log or loaded a snapshot. The rows of a bucket arrive without their versions, so
 //! the history of their tables begins anew.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
-use std::rc::Rc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{BucketId, LogIndex, Timestamp};
@@ -18,60 +16,10 @@ use basalt_storage::version_log::{RecordKind, VersionRecord};
 use basalt_types::schema::TableDef;
 
 use super::ShardReplica;
-use crate::txn::ledger::PreparedTransaction;
+use super::history_state::{History, LateCommit};
 
 /// The interval at which the history adapts to the time and the free memory.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The state of a replica's history, apart from the row versions.
-#[derive(Debug, Default)]
-pub(super) struct History {
-    /// The start for all tables, or `None` while no versions are kept.
-    start: Option<HistoryStart>,
-    is_disabled: bool,
-    /// The recent arrivals of buckets, oldest first. Each has a stamp that no commit to its rows on
-    /// the previous owner exceeds, or [`Timestamp::MAX`] until the next maintenance.
-    arrivals: VecDeque<(Timestamp, BTreeSet<BucketId>)>,
-    /// The late commits whose log entries may still be rolled back, in log order.
-    late_commits: VecDeque<LateCommit>,
-    next_maintenance: Mono,
-}
-
-/// A distributed transaction that the entry at `index` applies at a timestamp after its stamp.
-#[derive(Debug)]
-struct LateCommit {
-    index: LogIndex,
-    /// The period from the stamp to that timestamp.
-    period: Range<Timestamp>,
-    prepared: Rc<PreparedTransaction>,
-}
-
-impl History {
-    pub(super) fn note_arrival(&mut self, buckets: &[BucketId]) {
-        if self.start.is_some() {
-            self.arrivals.push_back((Timestamp::MAX, buckets.iter().copied().collect()));
-            self.next_maintenance = Mono::default();
-        }
-    }
-
-    /// Records that the entry at `index` commits `prepared`, whose rows belong to the past from the
-    /// start of `period` but have its end as their timestamp.
-    pub(super) fn note_commit(
-        &mut self,
-        index: LogIndex,
-        period: Range<Timestamp>,
-        prepared: &Rc<PreparedTransaction>,
-    ) {
-        if self.start.is_some() && !period.is_empty() && !basalt_runtime::canary!(IgnoreLateCommits)
-        {
-            self.late_commits.push_back(LateCommit { index, period, prepared: prepared.clone() });
-        }
-    }
-
-    pub(super) fn undo_above(&mut self, index: LogIndex) {
-        self.late_commits.retain(|commit| commit.index <= index);
-    }
-}
 
 impl ShardReplica {
     /// Returns whether [`ShardReplica::maintain_history`] must be called.

@@ -22,7 +22,7 @@
 //! the time limit breaks a cycle across leaders. A scan visits all leaders at once and would form one
 //! regularly, so it queues only at the owner of its first bucket.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{Reservation, Timestamp, TransactionId, TransactionProgress};
@@ -32,6 +32,7 @@ use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::Transactions;
+use super::reservation_table::{Queued, Reservations, Turn};
 use crate::replica::ShardReplica;
 use crate::row_locks::Locker;
 use crate::txn::ReadSet;
@@ -41,39 +42,6 @@ use crate::txn::ReadSet;
 const COMPARED_MAX: usize = 1_000;
 /// The size in bytes above which a transaction's reservation takes no further reads.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
-
-/// The reservations on one leader, and the statements that queue for them.
-#[derive(Debug, Default)]
-pub(super) struct Reservations {
-    held: BTreeMap<TransactionId, Held>,
-    /// The latest statement of each transaction that has queued.
-    queued: BTreeMap<TransactionId, Queued>,
-}
-
-#[derive(Debug, Default)]
-struct Held {
-    reads: ReadSet,
-    lapses_at: Mono,
-}
-
-#[derive(Debug)]
-struct Queued {
-    statement: u64,
-    /// The start of the statement's first wait.
-    since: Mono,
-    /// The transaction for which it is waiting now, if any.
-    holder: Option<TransactionId>,
-}
-
-/// A statement's wait for another transaction, after which it must run again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
-    holder: TransactionId,
-    /// Whether the wait is for the holder's reservation, and not for its writes.
-    is_reserved: bool,
-    /// The time at which the statement stops waiting.
-    pub until: Mono,
-}
 
 fn millis(ms: u16) -> Duration {
     Duration::from_millis(ms.into())

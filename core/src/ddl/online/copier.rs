@@ -18,8 +18,8 @@ use basalt_session::Call;
 use basalt_shard::TURN_ROWS;
 use basalt_types::write_block::BlockBuilder;
 
+use super::source::{read_source, source_groups};
 use super::table_copy::{TableCopy, UnstoredRows};
-use super::{read_source, source_groups};
 use crate::ddl::filler::Filler;
 use crate::ddl::message::{DraftRequest, OnlineReport, RowPosition, SourceRequest};
 use crate::txn::locks::table_owners::Owners;

@@ -28,13 +28,14 @@
 mod copier;
 pub(super) mod leader;
 mod room;
+mod source;
 mod switch;
 mod table_copy;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{GroupId, IndexId, SqlError, SqlResult, TableId};
+use basalt_base::{IndexId, SqlError, SqlResult, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{SchemaOp, lacking_column};
 use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind};
@@ -44,25 +45,15 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{IndexDef, TableDef, TableRef};
 
 use self::copier::Copier;
+pub use self::source::Change;
 use self::table_copy::TableCopy;
 use super::backfill::plan_rewrite;
-use super::message::{DraftRequest, OnlineReport, SourceRequest};
-use super::statement::lock_mode;
+use super::draft_steps::lock_mode;
 use crate::state::InstanceHandle;
 use crate::txn::locks::table_owners::Owners;
 
 /// The first format in which replica sets serve the requests of an online change.
 const FORMAT: FormatVersion = FormatVersion(5);
-
-/// A statement's change of the catalog, which has been added to its draft.
-#[derive(Clone, Copy)]
-pub struct Change<'a> {
-    pub ops: &'a [SchemaOp],
-    /// The committed definitions of the tables that `ops` change.
-    pub old_tables: &'a BTreeMap<TableId, TableRef>,
-    /// The catalog with the change.
-    pub catalog: &'a Catalog,
-}
 
 /// The work that an online change has done.
 #[derive(Default)]
@@ -184,26 +175,4 @@ pub async fn run(
         copied.warnings.extend(copy.skew_warning());
     }
     Ok(copied)
-}
-
-/// Returns the replica sets from which the rows of `table` are read.
-fn source_groups(owners: Owners<'_>, table: &TableDef) -> Vec<GroupId> {
-    let mut groups = owners.groups(&owners.placement([table]));
-    if table.is_global() {
-        groups.truncate(1);
-    }
-    groups
-}
-
-/// Sends `request` to the leader of `group`, in the current attempt of the transaction.
-async fn read_source(
-    owners: Owners<'_>,
-    group: GroupId,
-    request: SourceRequest,
-) -> SqlResult<OnlineReport> {
-    let transaction = owners.transaction.progress(group);
-    let deadline = owners.instance.borrow().env.leader_wait_deadline();
-    let request = || DraftRequest::Source { transaction, request: request.clone() };
-    let report = owners.complete(group, request, deadline).await?.online;
-    report.map(|report| *report).ok_or_else(|| SqlError::internal("response has no report"))
 }

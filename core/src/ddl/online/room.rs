@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_types::schema::TableDef;
 
+use super::source::{read_source, source_groups};
 use super::table_copy::TableCopy;
-use super::{read_source, source_groups};
 use crate::ddl::message::SourceRequest;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;

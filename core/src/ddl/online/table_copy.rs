@@ -17,10 +17,10 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef, TableRef}
 use basalt_types::write_block::{BlockBuilder, BlockWrite, WriteBlock};
 use bytes::Bytes;
 
-use super::Change;
+use super::source::Change;
 use crate::ddl::backfill::{self, BucketRows};
+use crate::ddl::draft_steps::{reserve, unfilled_global_indexes, wait_deadline};
 use crate::ddl::message::Installation;
-use crate::ddl::statement::{reserve, unfilled_global_indexes, wait_deadline};
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 

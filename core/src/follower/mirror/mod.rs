@@ -23,6 +23,7 @@
 //! | [`reads`] | the routing and execution of queries, and the handover of transactions |
 //! | [`source`] | the part of the source and of the leader |
 
+mod limits;
 pub mod reads;
 pub mod source;
 mod sync;
@@ -32,10 +33,9 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::health::MirrorSummary;
-use basalt_cluster::parameters::MIRROR_LOAD_MIN;
 use basalt_cluster::topology::Instance;
-use basalt_runtime::memory::MemoryUse;
 
+use self::limits::{load_min, needs_memory, retire};
 use super::message::MirrorId;
 use super::state::mirror::RemoteLoad;
 use crate::phase::Phase;
@@ -55,10 +55,6 @@ const QUIET_TIME: Duration = Duration::from_secs(30);
 /// the reads faster.
 const KEEP_DIVISOR: u32 = 4;
 
-/// The share of the memory limit, in percent, that a new mirror may fill. The mirror is dropped
-/// from a higher share, at which memory [is short](crate::memory::state::MemoryState::is_short).
-const BUILD_MEMORY_PERCENT: u64 = 65;
-
 /// Maintains this instance's mirror and its state of other instances' ones, as part of
 /// housekeeping.
 pub fn advance(instance: &InstanceHandle) {
@@ -75,36 +71,6 @@ pub fn advance(instance: &InstanceHandle) {
         let id = MirrorId { instance: state.env.instance_id(), number };
         state.followers.mirror.id = Some(id);
         state.env.spawner.spawn(sync::run(instance.clone(), id, group, source));
-    }
-}
-
-/// Returns the parameter `mirror_load_min`, or `None` if this instance has no catalog yet.
-fn load_min(state: &State) -> Option<u64> {
-    Some(state.replicas.ring.as_ref()?.state.config_number(MIRROR_LOAD_MIN))
-}
-
-/// Returns whether this instance needs the memory that mirrors take.
-fn needs_memory(state: &State) -> bool {
-    state.memory.is_under_pressure(&state.env) || state.memory.is_short(&state.env, &state.replicas)
-}
-
-/// Returns the memory, in bytes, that a new mirror may take.
-fn room(state: &State) -> u64 {
-    let MemoryUse { limit, held, .. } = state.memory.usage(&state.env, &state.replicas);
-    (limit / 100 * BUILD_MEMORY_PERCENT).saturating_sub(held)
-}
-
-/// Moves the mirror, if there is one, on to `phase`, in which it takes no further statements.
-fn retire(state: &mut State, phase: MirrorPhase) {
-    assert!(phase > MirrorPhase::Following, "{phase:?} does not end a mirror");
-    if let Some(mirror) = &mut state.replicas.mirror {
-        mirror.phase = mirror.phase.max(phase);
-    }
-    let readers = &mut state.followers.mirror;
-    readers.stop_serving();
-    readers.wake();
-    for open in readers.transactions.values_mut() {
-        open.release_snapshot();
     }
 }
 

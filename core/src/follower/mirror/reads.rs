@@ -20,7 +20,8 @@ use basalt_runtime::Mono;
 use basalt_session::follower_reads::ReadPreference;
 use basalt_session::{Call, Interrupt, SessionContext, Transaction};
 use basalt_shard::reader::StoreReader;
-use basalt_shard::transactions::{MirrorTransaction, transaction_lost};
+use basalt_shard::transactions::mirror::MirrorTransaction;
+use basalt_shard::transactions::transaction_lost;
 
 use crate::errors::not_restarted;
 use crate::follower::message::{MirrorRequest, QuerySnapshot};

@@ -12,12 +12,13 @@ use basalt_base::{
 };
 use basalt_exec::Memory;
 use basalt_runtime::Mono;
-use basalt_shard::transactions::{MirrorHold, MirrorReads, transaction_lost};
+use basalt_shard::transactions::mirror::{MirrorHold, MirrorReads};
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::{MirrorLog, ShardReplica};
 use basalt_storage::snapshot::{ScanStep, SliceLimits, SnapshotMeta};
 use bytes::Bytes;
 
-use super::needs_memory;
+use super::limits::needs_memory;
 use crate::follower::message::{
     HoldRenewal, MirrorEntries, MirrorId, MirrorIndex, MirrorRequest, MirrorSnapshot, ReadIndex,
 };

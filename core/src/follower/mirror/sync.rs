@@ -11,7 +11,7 @@ use basalt_storage::Store;
 use basalt_storage::snapshot::SnapshotLoad;
 use bytes::Bytes;
 
-use super::{load_min, retire, room};
+use super::limits::{load_min, retire, room};
 use crate::follower::message::{
     HoldRenewal, MirrorEntries, MirrorId, MirrorIndex, MirrorRequest, MirrorSnapshot, ReadIndex,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use basalt_base::{DatabaseId, LogIndex, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 use basalt_shard::ShardReplica;
-use basalt_shard::transactions::{MirrorHold, MirrorTransaction};
+use basalt_shard::transactions::mirror::{MirrorHold, MirrorTransaction};
 use basalt_storage::snapshot::SnapshotScan;
 
 use crate::follower::message::MirrorId;

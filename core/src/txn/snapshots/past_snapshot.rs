@@ -10,7 +10,6 @@
 //! that time has. A leader refuses to read a table that it has not loaded, so a statement that
 //! misses these checks fails instead of returning other rows.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{
@@ -18,7 +17,7 @@ use basalt_base::{
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::HISTORY_SETTING;
-use basalt_cluster::history::{self, TableHistory};
+use basalt_cluster::history;
 use basalt_cluster::parameters::{HISTORY_MEMORY_PERCENT, HISTORY_RETENTION};
 use basalt_plan::Prepared;
 use basalt_runtime::memory::MemoryDemand;
@@ -226,25 +225,5 @@ impl State {
         if let Some(shard) = &mut self.replicas.shard {
             shard.maintain_history(now, retention, bytes_max);
         }
-    }
-
-    /// Returns the history of the tables of which this instance leads a share.
-    pub fn table_histories(&self) -> BTreeMap<TableId, TableHistory> {
-        let is_reported =
-            self.is_shard_leader() && self.replicas.cluster_format() >= history::FORMAT;
-        let shard = self.replicas.shard.as_ref().filter(|_| is_reported);
-        let Some((shard, ring)) = shard.zip(self.replicas.ring.as_ref()) else {
-            return BTreeMap::new();
-        };
-        let tables = shard.store.tables().filter(|table| table.sequence().is_none());
-        let histories = tables.filter_map(|table| {
-            let defined = ring.definition_stamps.start(table.indexed_table().unwrap_or(table.id));
-            let bytes = shard.store.old_versions.table_bytes(shard.store.storage_id(table.id)?);
-            Some((
-                table.id,
-                TableHistory { start: shard.history_start(table)?.max(defined), bytes },
-            ))
-        });
-        histories.collect()
     }
 }

@@ -669,6 +669,7 @@ fn round_trip_value<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
 #[test]
 fn messages_about_conflicts_round_trip() {
     use basalt_cluster::conflicts::*;
+    use basalt_cluster::lock_wait_news::LockWaitNews;
     use basalt_session::draws::{Draw, DrawSource};
     let (table, user) = (TableId(16_384), UserId(10));
     let rival = basalt_base::error::RivalStatement { pid: 7, user, query_id: -1, text: "x".into() };
