@@ -26,7 +26,7 @@ fn failed_check_exits_with_1_and_writes_a_bundle() {
     let bundles = Path::new(env!("CARGO_TARGET_TMPDIR")).join("failed-check");
     let _ = std::fs::remove_dir_all(&bundles);
     // This is the example in the guide to testing.
-    let example = "run --seed 1 --with lists,calm --without paced --canary CommitUnvalidated";
+    let example = "run --seed 4 --with lists,calm --without paced --canary CommitUnvalidated";
     let output = simulator(&format!("{example} --shrink-seconds 0 --bundles failed-check"));
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert_eq!(bundles.read_dir().expect("the directory exists").count(), 1);

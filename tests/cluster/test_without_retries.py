@@ -29,7 +29,9 @@ FROM pgbench_history
 def pgbench(url, *arguments):
     """Returns the numbers of committed and of failed transactions."""
     output = run("pgbench", "-n", *arguments, url)
-    return [int(re.search(rf"{of}: (\d+)", output)[1]) for of in ("processed", "failed transactions")]
+    return [
+        int(re.search(rf"{of}: (\d+)", output)[1]) for of in ("processed", "failed transactions")
+    ]
 
 
 def test_kill_of_the_leader_fails_no_transaction(cluster):

@@ -95,6 +95,8 @@ async fn deadlocks_are_retried(client: &Client) {
     let options = TransactionOptions::default().isolation(IsolationLevel::ReadCommitted);
     let add_to_both = |first: i32| {
         client.transaction_with(options, move |tx| async move {
+            // The server would resolve the deadlock of a block without a savepoint by itself.
+            tx.execute("SAVEPOINT s", &[]).await?;
             tx.execute(ADD, &[&first, &1]).await?;
             if tx.retries() == 0 {
                 both_locked.wait().await;

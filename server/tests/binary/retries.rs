@@ -161,9 +161,7 @@ fn aborted_transactions_are_retried_on_the_same_connection() {
         let (killed, ..) = timeout(READY_TIMEOUT, work).await.expect("the clients timed out");
         let survivor = (killed + 1) % 3;
         let rest = &idle_clients[survivor];
-        let error = rest.batch_execute("COMMIT").await.expect_err("the leader has changed");
-        assert_eq!(error.code().map(|state| state.code()), Some("40001"), "{error:?}");
-        rest.batch_execute(&format!("{}; COMMIT", insert(survivor))).await.unwrap();
+        rest.batch_execute("COMMIT").await.expect("the next leader runs the replay");
         let row = rest.query_one("SELECT min(v), max(v) FROM account", &[]).await.unwrap();
         let (least, most): (i32, i32) = (row.get(0), row.get(1));
         let sum =

@@ -134,6 +134,12 @@ fn flush_wakes_a_session_only_if_it_waits_for_capacity() {
     assert!(wakes_on_flush(400), "the session has more output");
 }
 
+/// Returns limits under which no reply is held back for a replay, so that the replies of a turn show
+/// its work.
+fn with_prompt_replies() -> SessionLimits {
+    SessionLimits { replay_bytes: 0, ..SessionLimits::default() }
+}
+
 /// Runs one turn and returns the number of completed inserts and the transcript of the replies.
 fn one_turn(world: &mut World) -> (usize, String) {
     world.turn();
@@ -148,7 +154,7 @@ fn one_turn(world: &mut World) -> (usize, String) {
 /// the way, and that a cancel request rolls all of it back.
 #[test]
 fn a_query_of_many_statements_takes_many_turns() {
-    let mut world = World::new(ConnKind::Admin, SessionLimits::default());
+    let mut world = World::new(ConnKind::Admin, with_prompt_replies());
     world.connect();
     let inserts = (0..5_000).map(|k| format!("INSERT INTO kv VALUES ({k}, 'x');"));
     let mut out = BytesMut::new();
@@ -179,7 +185,7 @@ fn a_query_of_many_statements_takes_many_turns() {
 /// Checks that a long pipeline runs over many turns and stops when the client disconnects.
 #[test]
 fn a_long_pipeline_takes_many_turns() {
-    let mut world = World::new(ConnKind::Admin, SessionLimits::default());
+    let mut world = World::new(ConnKind::Admin, with_prompt_replies());
     world.connect();
     let mut out = BytesMut::new();
     client::parse(&mut out, "put", "INSERT INTO kv VALUES ($1, 'x')", &[20]);
