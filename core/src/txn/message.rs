@@ -519,7 +519,7 @@ impl Wire for ShardRequest {
             }
             ShardRequest::RollBackTo { transaction } => put!(w, 11, transaction),
             ShardRequest::Restart { transaction } => {
-                w.require(basalt_base::format::FormatVersion(5));
+                w.require(FormatVersion(5));
                 put!(w, 114, transaction)
             }
             ShardRequest::DropGlobalTables => put!(w, 51),
@@ -678,7 +678,9 @@ impl Wire for ShardRequest {
                 ShardRequest::Apply { transaction, batch, on_conflict, then }
             }
             11 => ShardRequest::RollBackTo { transaction: Wire::read(r)? },
-            114 => ShardRequest::Restart { transaction: Wire::read(r)? },
+            114 if r.format() >= FormatVersion(5) => {
+                ShardRequest::Restart { transaction: Wire::read(r)? }
+            }
             51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },

@@ -6,7 +6,9 @@ use basalt_base::LogIndex;
 use basalt_consensus::raft::{Entry, EntryKind};
 use bytes::Bytes;
 
-use super::TURN_BYTES;
+/// The size in bytes from which the entries of one fetch take no further one. The mirror applies them
+/// in about one turn.
+const FETCH_BYTES: u64 = 256 << 10;
 
 /// The applied entries that a source keeps until its mirrors have fetched them.
 #[derive(Debug)]
@@ -44,7 +46,7 @@ impl MirrorLog {
         let later = (skipped <= self.entries.len()).then(|| self.entries.range(skipped..))?;
         let mut bytes = 0;
         Some(later.take_while(move |entry| {
-            let has_room = bytes < TURN_BYTES as u64;
+            let has_room = bytes < FETCH_BYTES;
             bytes += size_of_entry(entry);
             has_room
         }))
