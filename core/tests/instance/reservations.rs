@@ -143,7 +143,7 @@ fn a_reservation_delays_a_writer_for_at_most_a_second() {
              b: set lock_timeout = 1 => SET
              b: update h set v = 12 where id = $1 => ...
              c: VALUES_OF h => <11>
-             a: VALUES_OF h where id = $2 => <>
+             a: select 1 => SELECT 1
              b => UPDATE 1
              a: commit => COMMIT"
         ));

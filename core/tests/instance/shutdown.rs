@@ -194,14 +194,14 @@ fn every_instance_serves_the_ring_leaders_cluster_status() {
     let other = (leader + 1) % 3;
     assert_eq!(page(&mut world, other), leader_page);
 
-    // An isolated instance still knows the members of its own groups, but not their reachability.
+    // An isolated instance still knows the members of its own groups, and that they do not answer.
     for killed in (0..3).filter(|at| *at != other) {
         world.kill(killed);
     }
     world.run(Duration::from_millis(50));
     let alone = page(&mut world, other);
     assert!(
-        alone.contains(r#""role":"voter""#) && alone.contains(r#""reachable":null"#),
+        alone.contains(r#""role":"voter""#) && alone.matches(r#""reachable":false"#).count() == 2,
         "{alone}"
     );
 }

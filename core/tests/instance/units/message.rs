@@ -698,7 +698,8 @@ fn messages_about_conflicts_round_trip() {
     let key = ConflictKey { statement: *statement, rival: Some((user, 9)), table: Some(table) };
     let record = ConflictRecord { rival_text: Some("x".into()), replays: 2, ..Default::default() };
     statistics.conflicts.add(key, record);
-    round_trip_value(&statistics);
+    let frame = basalt_base::format::encode(&statistics);
+    assert_eq!(basalt_base::format::decode(frame, "test"), Ok(statistics));
 }
 
 fn mirror_requests() -> [MirrorRequest; 6] {
