@@ -313,7 +313,9 @@ const BANNED_CALLS: [&[&str]; 6] = [
 
 /// The files of `core` that have thread-local state. That state outlives a simulated instance, so
 /// it must affect neither results nor the steps that a computation charges.
-const THREAD_LOCAL_STATE: [&str; 12] = [
+const THREAD_LOCAL_STATE: [&str; 13] = [
+    // An option of the host on which tests run, and not of an instance.
+    "core/scripted-host/src/world.rs",
     // The clock of `EXPLAIN ANALYZE`, which only a real host that records nothing installs.
     "core/runtime/src/stopwatch.rs",
     // Probes, which the simulator or a test resets before use.
