@@ -1,6 +1,5 @@
 //! The instance's [mirror](crate::follower::mirror) of another replica set.
 
-use basalt_base::GroupId;
 use basalt_shard::ShardReplica;
 
 /// A read-only copy of the tables that another replica set keeps in memory.
@@ -25,10 +24,6 @@ pub enum MirrorPhase {
 }
 
 impl Mirror {
-    pub fn group(&self) -> GroupId {
-        self.replica.group.id()
-    }
-
     /// Returns whether the mirror has background work that should continue in the next turn.
     pub fn needs_maintenance(&self) -> bool {
         match self.phase {
