@@ -514,7 +514,7 @@ def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(
     with tarfile.open(tmp_path / "bundle.tar.gz") as archive:
         members = [member for member in archive if member.isfile()]
         files = {m.name.partition("/")[2]: archive.extractfile(m).read().decode() for m in members}
-    assert len([name for name in files if name.startswith("views/")]) == 17
+    assert len([name for name in files if name.startswith("views/")]) == 18
     expiry = json.loads(files["views/basalt_stat_expiry.jsonl"])
     assert (expiry["datname"], expiry["relname"]) == ("other", "s")
     sessions = map(json.loads, files["views/pg_stat_activity.jsonl"].splitlines())

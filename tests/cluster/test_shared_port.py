@@ -93,7 +93,7 @@ def test_a_core_with_its_own_home_takes_no_sessions_of_another(node, distant):
         assert {value(db, INSTANCE) for db in sessions} == {2}
 
 
-def test_an_idle_core_takes_the_further_sessions_of_a_home():
+def test_the_sessions_of_a_home_are_spread_over_idle_cores():
     cluster = Cluster(1)
     cluster.nodes[0].use_cores(sorted(os.sched_getaffinity(0))[:2])
     with cluster, contextlib.ExitStack() as stack:
@@ -102,7 +102,7 @@ def test_an_idle_core_takes_the_further_sessions_of_a_home():
         first.execute("CREATE TABLE t (id int PRIMARY KEY)")
         sessions = [first] + [stack.enter_context(connect(cluster.live())) for _ in range(11)]
         instances = [value(db, INSTANCE) for db in sessions]
-        assert set(instances[:6]) == {instances[0]} and instances[0] not in instances[8:]
+        assert (instances.count(1), instances.count(2)) == (6, 6)
         for number, db in enumerate(sessions):
             db.execute("INSERT INTO t VALUES (%s)", [number])
         assert value(first, "SELECT count(*) FROM t") == 12
