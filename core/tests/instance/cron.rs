@@ -134,12 +134,34 @@ fn jump_of_the_clock_pauses_jobs() {
     assert_paused_until(&mut world, "alter system reset cron.launch_active_jobs");
 }
 
-#[test]
-fn schedule_selects_the_occasions_of_cron() {
-    let time = |text: &str| match text_format::parse(SqlType::TimestampTz, -1, text) {
+fn time(text: &str) -> i64 {
+    match text_format::parse(SqlType::TimestampTz, -1, text) {
         Ok(Datum::Timestamp(micros)) => micros,
         other => panic!("{other:?}"),
-    };
+    }
+}
+
+#[test]
+fn fixed_time_of_day_has_one_occasion_when_daylight_saving_time_begins_or_ends() {
+    let zone = TimeZone::from_name("Europe/Berlin").unwrap();
+    for (schedule, day, expected) in [
+        ("30 2 * * *", "2026-03-29", &["01:00"][..]),
+        ("0 3 * * *", "2026-03-29", &["01:00"]),
+        ("0 2 * * *", "2026-10-25", &["00:00"]),
+        ("30 2 * * *", "2026-10-25", &["00:30"]),
+        ("0 3 * * *", "2026-10-25", &["02:00"]),
+        ("*/30 2 * * *", "2026-10-25", &["01:30", "01:00", "00:30", "00:00"]),
+    ] {
+        let at = |clock: &str| time(&format!("{day} {clock}Z"));
+        let parsed = Schedule::parse(schedule).unwrap();
+        let before = |until: &i64| parsed.last_occasion(at("00:00") - 1, until - 1, &zone);
+        let found = Vec::from_iter(std::iter::successors(before(&at("12:00")), before));
+        assert_eq!(found, Vec::from_iter(expected.iter().copied().map(at)), "{schedule}, {day}");
+    }
+}
+
+#[test]
+fn schedule_selects_the_occasions_of_cron() {
     // This is a Friday.
     let (after, until) = (time("2024-01-01 00:00Z"), time("2024-03-15 12:34:56Z"));
     for (schedule, zone, last) in [

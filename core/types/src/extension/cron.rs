@@ -14,7 +14,9 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use crate::datetime::zone::TimeZone;
-use crate::datetime::{DAY_MICROS, MINUTE_MICROS, SECOND_MICROS, civil_from_days, month_days};
+use crate::datetime::{
+    DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS, civil_from_days, month_days,
+};
 
 /// The schema of the extension's tables and functions.
 pub const SCHEMA: &str = "cron";
@@ -51,6 +53,8 @@ const ALIASES: [(&str, &str); 7] = [
 const EPOCH_WEEKDAY: i64 = 6;
 /// The position in the set of the days of the month that stands for the last one.
 const LAST_DAY: i64 = 0;
+/// The most that daylight saving time sets a clock back, in microseconds.
+const SETBACK_MAX_US: i64 = 3 * HOUR_MICROS;
 
 /// A parsed schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +75,9 @@ pub struct Calendar {
     /// Whether a day must match both of its fields. As in cron, one is enough unless either starts
     /// with `*`.
     needs_both_days: bool,
+    /// Whether neither the minute nor the hour starts with `*`. As in cron, such a time of day has
+    /// exactly one occasion even if daylight saving time skips or repeats it.
+    has_fixed_time: bool,
 }
 
 impl Schedule {
@@ -107,8 +114,7 @@ impl Schedule {
                 let minutes = std::iter::successors(Some(floor(MINUTE_MICROS)), |time| {
                     Some(time - MINUTE_MICROS)
                 });
-                let local = |time: i64| time + i64::from(zone.seconds_at(time)) * SECOND_MICROS;
-                minutes.take_while(|time| *time > after).find(|time| calendar.matches(local(*time)))
+                minutes.take_while(|time| *time > after).find(|time| calendar.is_due(*time, zone))
             }
         }
     }
@@ -128,7 +134,26 @@ impl Calendar {
             months: parse_field(months, 1, 12, &MONTHS)?,
             weekdays: weekday_bits | weekday_bits >> 7,
             needs_both_days: days.starts_with('*') || weekdays.starts_with('*'),
+            has_fixed_time: !minutes.starts_with('*') && !hours.starts_with('*'),
         })
+    }
+
+    /// Returns whether the minute that begins at `time`, in UTC, is an occasion in `zone`.
+    fn is_due(&self, time: i64, zone: &TimeZone) -> bool {
+        let offset = |time: i64| i64::from(zone.seconds_at(time)) * SECOND_MICROS;
+        let local = |time: i64| time + offset(time);
+        let shown = local(time);
+        if !self.has_fixed_time {
+            return self.matches(shown);
+        }
+        let is_repeated = || {
+            let setback = offset(time - SETBACK_MAX_US) - offset(time);
+            setback > 0 && local(time - setback) == shown
+        };
+        // If the clock has just been set forward, this minute also stands for the skipped ones.
+        let first = local(time - MINUTE_MICROS) + MINUTE_MICROS;
+        (first..=shown).step_by(MINUTE_MICROS as usize).any(|minute| self.matches(minute))
+            && !is_repeated()
     }
 
     /// Returns whether the minute of the local time `micros` is selected.
