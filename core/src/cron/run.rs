@@ -54,7 +54,7 @@ async fn claim_and_run(
         return Ok(());
     }
     instance.borrow_mut().cron.running.insert(job, Some(connection.session().clone()));
-    let result = match login {
+    let result = match command.check_server().and(login) {
         Ok(_) => connection.query(&command.text).await,
         Err(error) => Err(error),
     };

@@ -1,7 +1,7 @@
 //! The scheduler's statements on the tables of `pg_cron`. They run as the superuser, and without
 //! the defaults of the database, which its owner controls.
 
-use basalt_base::{DatabaseId, InstanceId, SqlError, SqlResult};
+use basalt_base::{DatabaseId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::SqlRunner;
 use basalt_routine::RoutineContext;
@@ -16,13 +16,18 @@ use crate::state::InstanceHandle;
 const SETTINGS: [(&str, &str); 2] = [("lock_timeout", "1s"), ("search_path", "pg_catalog")];
 const LOST_RUN: &str = "the instance that ran the job has stopped; the command may have committed";
 
+/// The values of `nodename`, besides the directory of a socket, and of `nodeport` with which pg_cron
+/// connects to its own server.
+const OWN_HOSTS: [&str; 4] = ["", "localhost", "127.0.0.1", "::1"];
+const OWN_PORT: i32 = 5432;
+
 const JOBS: &str = "
     SELECT j.jobid, j.schedule, j.active, p.handled_until, p.runid, p.instance_id, p.has_failed
     FROM cron.job AS j LEFT JOIN cron.job_progress AS p USING (jobid) ORDER BY j.jobid";
 const ADD_PROGRESS: &str = "
     INSERT INTO cron.job_progress (jobid, handled_until) VALUES ($1, now()) ON CONFLICT DO NOTHING";
-const COMMAND: &str =
-    "SELECT username, database, command FROM cron.job WHERE jobid = $1 AND active";
+const COMMAND: &str = "
+    SELECT username, database, command, nodename, nodeport FROM cron.job WHERE jobid = $1 AND active";
 /// It also succeeds for the run that has the claim, whose first attempt may have committed unnoticed.
 const CLAIM: &str = "
     UPDATE cron.job_progress SET handled_until = greatest(handled_until, $3), runid = $2, instance_id = $4
@@ -70,6 +75,24 @@ pub struct Command {
     pub user: String,
     pub database: String,
     pub text: String,
+    host: String,
+    port: i32,
+}
+
+impl Command {
+    /// Fails with `0A000` if the job names another server. As in pg_cron, that is the error of its
+    /// run. An error of `INSERT` would lose all jobs of a dump.
+    pub fn check_server(&self) -> SqlResult<()> {
+        let Command { host, port, .. } = self;
+        if (OWN_HOSTS.contains(&host.as_str()) || host.starts_with('/')) && *port == OWN_PORT {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot run a job on another server (\"{host}\", port {port}); to run it in this \
+             cluster, set nodename and nodeport to DEFAULT"
+        );
+        Err(SqlError::new(SqlState::FeatureNotSupported, message))
+    }
 }
 
 /// The request for the right to run `command` for one occasion of a job.
@@ -227,13 +250,18 @@ impl JobTables<'_> {
 
 fn read_command(context: &mut RoutineContext<'_>, job: i64) -> SqlResult<Option<Command>> {
     let Some(row) = query(context, COMMAND, &[bigint(job)])?.pop() else { return Ok(None) };
-    let [Datum::Text(user), Datum::Text(database), Datum::Text(text)] = &row[..] else {
+    let [user, database, text, host, Datum::Int4(port)] = &row[..] else { return Err(altered()) };
+    let [Datum::Text(user), Datum::Text(database), Datum::Text(text), Datum::Text(host)] =
+        [user, database, text, host]
+    else {
         return Err(altered());
     };
     Ok(Some(Command {
         user: user.to_string(),
         database: database.to_string(),
         text: text.to_string(),
+        host: host.to_string(),
+        port: *port,
     }))
 }
 
