@@ -364,6 +364,7 @@ impl Instance {
             return;
         }
         state.replicas.catalog_clock.observe(msg.catalog);
+        state.replicas.observe_sequence_stamp(msg.sequence_stamp);
         for body in msg.items {
             Self::on_body(shared, state, from.clone(), body);
         }

@@ -89,6 +89,9 @@ pub struct ShardReplica {
     /// Bucket ownership and the two-phase commit state of distributed transactions.
     pub ledger: Ledger,
     pub clock: HybridClock,
+    /// The stamp of the last [sequence record](crate::sequences) that this replica has proposed
+    /// while the feed was recording, or 0.
+    pub sequence_stamp: Timestamp,
     pub receipts: Receipts,
     pub load: BucketLoad,
     pub recent_writers: crate::recent_writers::RecentWriters,
@@ -373,6 +376,7 @@ impl ShardReplica {
             read_index_min: LogIndex(0),
             last_presumed_abort: LogIndex(0),
             last_tick: Timestamp(0),
+            sequence_stamp: Timestamp(0),
             last_retention: LogIndex(0),
             shared_entry: SharedEntry::default(),
             intent_changes: 0,

@@ -341,6 +341,9 @@ impl Sequences {
             writes.push(write_of(table, at).map_err(|_| LeadershipLost)?);
         }
         let logged = shard.write(now, &writes, &Default::default()).map_err(|_| LeadershipLost)?;
+        if shard.feed.is_recording() {
+            shard.sequence_stamp = shard.clock.last();
+        }
         for id in unlogged.keys() {
             if let Some(open) = self.open.get_mut(id) {
                 open.logged = logged;

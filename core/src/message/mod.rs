@@ -7,6 +7,7 @@
 //! body               the variant's fields, in declaration order
 //! catalog   varint   only in a request or response
 //! earlier   list     only in a request or response: the tag and body of each earlier item
+//! stamp     option   only in a request or response, since format 5: the sequence stamp
 //! ```
 //! The receiver drops messages from other clusters. This header and the ID that starts a request
 //! are the same in all formats, so that an instance can refuse a request of a newer release.
@@ -43,7 +44,9 @@ pub use crate::txn::message::{
 pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, FormatVersion, Reader, Writer};
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
+use basalt_base::{
+    CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Timestamp, Wire, format,
+};
 use basalt_cluster::conflicts;
 use basalt_cluster::lock_wait_news::LockWaitNews;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
@@ -58,6 +61,8 @@ pub use crate::cluster_clock::{ClockCorrection, ClockReading};
 
 const REQUEST: u8 = 4;
 const RESPONSE: u8 = 5;
+/// The format that added [`Msg::sequence_stamp`].
+pub const SEQUENCE_STAMP_SINCE: FormatVersion = FormatVersion(5);
 
 /// The typical encoded sizes, in bytes, of a session, of a statement, of its execution without
 /// the parameters, of the progress of a transaction, of the ID of a write, and of the output of an
@@ -85,6 +90,9 @@ pub struct Msg {
     /// The highest catalog version that the sender of a request or response knows of. It is 0 in
     /// other messages.
     pub catalog: CatalogVersion,
+    /// The latest stamp of a sequence's record that the sender of a request or response knows of,
+    /// or 0. The recipient gives its later commits higher stamps.
+    pub sequence_stamp: Timestamp,
     /// One body, or the requests and responses of a [frame](crate::transport::frames) in their
     /// order. It is never empty. A body is large, and would otherwise be copied with every event.
     pub items: Vec<Body>,
@@ -328,7 +336,12 @@ fn estimated_execute_bytes(request: &Execute) -> Option<usize> {
 impl Msg {
     /// Creates a message that reports no catalog version. `cluster` is a [tag](Msg::cluster_tag).
     pub fn new(cluster: u64, body: Body) -> Msg {
-        Msg { cluster, catalog: CatalogVersion(0), items: vec![body] }
+        Msg::with_items(cluster, vec![body])
+    }
+
+    /// Like [`Msg::new`], for the `items` of a frame.
+    pub fn with_items(cluster: u64, items: Vec<Body>) -> Msg {
+        Msg { cluster, catalog: CatalogVersion(0), sequence_stamp: Timestamp(0), items }
     }
 
     /// Returns the only body of the message, or the last item of its frame.
@@ -493,6 +506,8 @@ impl Msg {
         if body.is_rpc() {
             self.catalog.write(w);
             w.list(earlier, |w, item| item.write_rpc(w));
+            let stamp = Some(self.sequence_stamp).filter(|stamp| *stamp != Timestamp(0));
+            w.field_since(SEQUENCE_STAMP_SINCE, &stamp);
         }
     }
 
@@ -567,15 +582,16 @@ impl Msg {
             },
             tag => return r.unknown_tag(tag),
         };
-        let (mut catalog, mut items) = (CatalogVersion(0), Vec::new());
+        let (mut catalog, mut items, mut stamp) = (CatalogVersion(0), Vec::new(), None::<Timestamp>);
         if body.is_rpc() {
             catalog = Wire::read(&mut r)?;
             items = r.list(|r| Body::read_rpc(r.u8()?, r))?;
+            stamp = r.field_since(SEQUENCE_STAMP_SINCE)?;
         }
         r.finish()?;
         items.reserve_exact(1);
         items.push(body);
-        Ok(Msg { cluster, catalog, items })
+        Ok(Msg { cluster, catalog, sequence_stamp: stamp.unwrap_or_default(), items })
     }
 }
 

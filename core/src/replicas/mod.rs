@@ -15,6 +15,7 @@ mod mirror_access;
 pub mod ring;
 pub mod ring_replica;
 pub mod ring_view;
+mod sequence_stamp;
 pub mod shard;
 
 use std::rc::Rc;
@@ -51,6 +52,8 @@ pub struct Replicas {
     /// startup.
     pub replica_caught_up: bool,
     pub catalog_clock: CatalogClock,
+    /// The highest [sequence stamp](sequence_stamp) that other instances have reported.
+    reported_sequence_stamp: basalt_base::Timestamp,
 }
 
 impl Replicas {

@@ -1,6 +1,6 @@
 //! Sending messages to peers, and tracking their addresses and links.
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId};
+use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft;
 use basalt_runtime::{Completion, Effect, Lane, Mono, PeerAddr};
@@ -118,8 +118,7 @@ impl RpcState {
     }
 
     fn send_frame(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, frame: Frame) {
-        let msg =
-            Msg { cluster: env.cluster_tag(), catalog: CatalogVersion(0), items: frame.items };
+        let msg = Msg::with_items(env.cluster_tag(), frame.items);
         self.transmit(env, replicas, to, Lane::Fast, msg);
     }
 
@@ -127,6 +126,7 @@ impl RpcState {
     fn transmit(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, lane: Lane, mut msg: Msg) {
         if msg.body().is_rpc() {
             msg.catalog = replicas.known_catalog_version();
+            msg.sequence_stamp = replicas.known_sequence_stamp();
         }
         env.collector.record_message(&msg);
         let effect = self.route_message(env, to, lane, msg);

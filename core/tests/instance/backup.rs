@@ -820,6 +820,36 @@ fn one_wrong_clock_does_not_affect_a_restore_to_a_time() {
 }
 
 #[test]
+fn restored_sequence_is_not_behind_its_rows_although_the_clocks_are_skewed() {
+    let (mut source, mut store) = (Cluster::new(replica_sets(2)), Store::new());
+    // Some of the sequences are on the replica set with the faster clock.
+    let names = ["a", "b", "c", "d", "e", "f"];
+    for name in names {
+        source.run(&format!("create table {name} (id serial primary key)"));
+    }
+    source.world.nodes[1].clock_offset_us = 400_000;
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut times = Vec::new();
+    for name in names {
+        source.world.run(Duration::from_secs(1));
+        for _ in 0..4 {
+            source.run(&format!("insert into {name} default values"));
+            source.run(&format!("select nextval('{name}_id_seq')"));
+            source.run(&format!("insert into {name} values (lastval())"));
+        }
+        times.push(archive::parse_time(&source.sql("select clock_timestamp()")).unwrap());
+    }
+    source.world.run(Duration::from_secs(1));
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    for (name, until) in names.into_iter().zip(times) {
+        let mut target = Cluster::empty(1, 7);
+        target.restore(&mut store, Some(until)).unwrap();
+        let next = format!("select nextval('{name}_id_seq') > coalesce(max(id), 0) from {name}");
+        assert_eq!(target.sql(&next), "t", "{name}");
+    }
+}
+
+#[test]
 fn restore_refuses_the_times_that_the_only_clock_has_spoiled() {
     let (mut source, mut store) = backup_after_a_clock_jump(1);
     let status = super::controls::ask(&mut source.world, Body::Status { request: 1 }).unwrap();

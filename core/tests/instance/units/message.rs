@@ -350,7 +350,8 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
 fn round_trip(body: Body) {
     let catalog = CatalogVersion(if body.is_rpc() { 300 } else { 0 });
     let items = if body.is_rpc() { vec![body.clone(), body] } else { vec![body] };
-    let msg = Msg { cluster: 7, catalog, items };
+    let sequence_stamp = basalt_base::Timestamp(catalog.0);
+    let msg = Msg { cluster: 7, catalog, sequence_stamp, items };
     let mut bytes = Vec::new();
     msg.encode(&mut bytes);
     assert_eq!(Msg::decode(Bytes::from(bytes)).unwrap(), msg);
