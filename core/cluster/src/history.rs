@@ -19,6 +19,7 @@ pub enum HistoryLimit {
     Move,
     Definition,
     Cold,
+    Restore,
 }
 
 wire_tags!(HistoryLimit {
@@ -28,7 +29,8 @@ wire_tags!(HistoryLimit {
     Clock = 4,
     Move = 5,
     Definition = 6,
-    Cold = 7
+    Cold = 7,
+    Restore = 8
 });
 
 impl HistoryLimit {
@@ -42,6 +44,7 @@ impl HistoryLimit {
             HistoryLimit::Move => "bucket move",
             HistoryLimit::Definition => "schema change",
             HistoryLimit::Cold => "cold table",
+            HistoryLimit::Restore => "restore",
         }
     }
 
@@ -54,6 +57,7 @@ impl HistoryLimit {
             HistoryLimit::Move => "Some of its rows have moved to another replica set.",
             HistoryLimit::Definition => "It was created, altered or truncated then.",
             HistoryLimit::Cold => "Cold tables keep no old row versions.",
+            HistoryLimit::Restore => "Its rows were being restored until then.",
         }
     }
 }

@@ -22,22 +22,26 @@ use super::history_state::{History, LateCommit};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ShardReplica {
-    /// Returns whether [`ShardReplica::maintain_history`] must be called.
+    /// Returns whether [`ShardReplica::maintain_history`] or [`ShardReplica::suspend_history`]
+    /// must be called.
     #[inline]
     pub fn is_history_due(&self, now: Mono) -> bool {
         now >= self.history.next_maintenance && self.has_replayed()
     }
 
-    /// Starts or stops keeping old row versions, and frees those that are older than `retention`
-    /// or exceed `bytes_max`.
+    /// Frees all old row versions, and keeps none until the next maintenance.
+    pub fn suspend_history(&mut self, now: Mono, cause: HistoryLimit) {
+        let next_maintenance = now + MAINTENANCE_INTERVAL;
+        self.history = History { suspended_by: Some(cause), next_maintenance, ..History::default() };
+        self.store.old_versions.disable();
+    }
+
+    /// Starts keeping old row versions, and frees those that are older than `retention` or exceed
+    /// `bytes_max`.
     pub fn maintain_history(&mut self, now: Now, retention: Duration, bytes_max: u64) {
         let (stamp, next_maintenance) = (self.current_stamp(now), now.mono + MAINTENANCE_INTERVAL);
-        if retention.is_zero() {
-            self.history = History { is_disabled: true, next_maintenance, ..History::default() };
-            return self.store.old_versions.disable();
-        }
         let history = &mut self.history;
-        let limit = if history.is_disabled { HistoryLimit::Retention } else { HistoryLimit::Start };
+        let limit = history.suspended_by.unwrap_or(HistoryLimit::Start);
         let mut start = history.start.unwrap_or(HistoryStart { stamp, limit });
         let oldest =
             Timestamp::from_micros(now.wall.0.saturating_sub(retention.as_micros() as u64));
@@ -73,10 +77,9 @@ impl ShardReplica {
         if !has_share && !has_any(self.ledger.frozen()) {
             return None;
         }
-        let History { start, is_disabled, arrivals, .. } = &self.history;
+        let History { start, suspended_by, arrivals, .. } = &self.history;
         let (Some(start), Some(storage_id)) = (*start, self.store.storage_id(table.id)) else {
-            let limit = if *is_disabled { HistoryLimit::Retention } else { HistoryLimit::Start };
-            return Some(HistoryStart::never(limit));
+            return Some(HistoryStart::never(suspended_by.unwrap_or(HistoryLimit::Start)));
         };
         if table.is_cold() {
             return Some(HistoryStart::never(HistoryLimit::Cold));

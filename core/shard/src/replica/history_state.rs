@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use basalt_base::{BucketId, LogIndex, Timestamp};
-use basalt_cluster::history::HistoryStart;
+use basalt_cluster::history::{HistoryLimit, HistoryStart};
 use basalt_runtime::Mono;
 
 use crate::txn::ledger::PreparedTransaction;
@@ -15,7 +15,8 @@ use crate::txn::ledger::PreparedTransaction;
 pub(super) struct History {
     /// The start for all tables, or `None` while no versions are kept.
     pub(super) start: Option<HistoryStart>,
-    pub(super) is_disabled: bool,
+    /// The cause of the last suspension, if there has been one.
+    pub(super) suspended_by: Option<HistoryLimit>,
     /// The recent arrivals of buckets, oldest first. Each has a stamp that no commit to its rows on
     /// the previous owner exceeds, or [`Timestamp::MAX`] until the next maintenance.
     pub(super) arrivals: VecDeque<(Timestamp, BTreeSet<BucketId>)>,

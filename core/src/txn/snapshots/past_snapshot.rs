@@ -17,7 +17,7 @@ use basalt_base::{
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::HISTORY_SETTING;
-use basalt_cluster::history;
+use basalt_cluster::history::{self, HistoryLimit};
 use basalt_cluster::parameters::{HISTORY_MEMORY_PERCENT, HISTORY_RETENTION};
 use basalt_plan::Prepared;
 use basalt_runtime::memory::MemoryDemand;
@@ -222,7 +222,16 @@ impl State {
         let resident = usage.resident.saturating_sub(shard.store.old_versions.bytes());
         let not_resident = (usage.limit / 100 * RESIDENT_PERCENT).saturating_sub(resident);
         let bytes_max = share.min(usage.available(MemoryDemand::Growth)).min(not_resident);
-        if let Some(shard) = &mut self.replicas.shard {
+        let is_restoring = ring.state.slots.restore.is_some();
+        let Some(shard) = &mut self.replicas.shard else { return };
+        if is_restoring {
+            // The states that a restore passes through have never existed in its source.
+            shard.suspend_history(now.mono, HistoryLimit::Restore);
+        } else if retention.is_zero() {
+            shard.suspend_history(now.mono, HistoryLimit::Retention);
+        } else if basalt_runtime::buggify!("history: little memory is free") {
+            shard.maintain_history(now, retention, bytes_max.min(1 << 10));
+        } else {
             shard.maintain_history(now, retention, bytes_max);
         }
     }

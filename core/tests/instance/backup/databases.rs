@@ -262,3 +262,32 @@ fn restored_rows_do_not_expire_until_the_operator_resumes_expiry() {
     target.run("alter system reset expiry_paused");
     assert_eq!(counts_later(&mut target), "0 0 0");
 }
+
+#[test]
+fn past_of_restored_tables_has_no_incomplete_state() {
+    let (mut source, mut store) = (source(1), Store::new());
+    source.back_up(&mut store, Mode::Full).unwrap();
+    for database in ["basalt", "copy"] {
+        let mut target = Cluster::empty(1, 7);
+        let began = target.world.now;
+        // The time that passes between the requests of the restore.
+        target.load = vec!["select pg_sleep(0.2)".to_owned(); 100];
+        if database == "copy" {
+            target.run("create role reader");
+            target.restore_as(&mut store, database, None).unwrap();
+        } else {
+            target.restore(&mut store, None).unwrap();
+        }
+        target.world.run(Duration::from_millis(500));
+        target.connect("admin", database);
+        let mut results = Vec::new();
+        for at in (began..target.world.now).step_by(100 * MS as usize) {
+            let time = archive::format_stamp(Timestamp::from_micros(EPOCH_US + at / 1_000));
+            let count = format!("begin as of system time '{time}'; select count(*) from account");
+            results.push(target.sql(&count));
+            target.run("rollback");
+        }
+        results.dedup();
+        assert_eq!(results, ["72000", "1000"], "{database}");
+    }
+}
