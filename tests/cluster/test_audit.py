@@ -20,6 +20,10 @@ SCHEMA = f"""
     GRANT SELECT (pin), DELETE ON account TO watcher;
     GRANT ALL ON account, note, pins TO {USER};
     INSERT INTO account SELECT g, 'p' FROM generate_series(1, 3000) g;
+    CREATE TABLE customer (id int PRIMARY KEY) DISTRIBUTED BY (id);
+    CREATE TABLE invoice (customer int REFERENCES customer ON DELETE CASCADE)
+        DISTRIBUTED BY (customer);
+    GRANT ALL ON customer, invoice TO {USER};
 """
 
 
@@ -187,7 +191,16 @@ def test_statements_are_recorded_once_despite_conflicts(connect):
 
 def test_large_change_is_logged_by_default(connect):
     session = connect()
+    session.run("INSERT INTO customer VALUES (1), (2), (3)")
+    session.run("INSERT INTO invoice SELECT g % 3 + 1 FROM generate_series(1, 3600) g")
+    update = "UPDATE account SET pin = 'p' WHERE id <= 1500"
     for statement, rows in {
+        "DELETE FROM customer WHERE id = 1": ["1201"],
+        "DELETE FROM customer WHERE id < 3": ["1201"],
+        "DO $$ BEGIN DELETE FROM customer; END $$": ["1201"],
+        f"WITH changed AS ({update} RETURNING id) SELECT count(*) FROM changed": ["1500"],
+        f"WITH changed AS ({update} RETURNING id) TABLE changed": ["1500"],
+        f"EXPLAIN ANALYZE {update}": ["1500"],
         "INSERT INTO note SELECT g, 'hunter2' FROM generate_series(1001, 3000) g": [],
         "UPDATE note SET body = 'hunter2' WHERE id BETWEEN 1001 AND 1999": [],
         "UPDATE account SET pin = 'hunter2' WHERE id <= 2500": ["2500"],

@@ -139,6 +139,14 @@ pub struct ExecContext<'a> {
 pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
 
 impl ExecContext<'_> {
+    /// Tells the session of changed `rows` that the command tag omits. A fragment has no session, so
+    /// its response has [their number](Execution::indirect_rows) instead.
+    fn report_indirect_rows(&self, rows: u64) {
+        if let Some(functions) = self.eval.catalog.filter(|_| rows > 0) {
+            functions.count_indirect_rows(rows);
+        }
+    }
+
     /// Returns all rows of a virtual table, generating them on first use.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Rc<Vec<Row>>> {
         if let Some(known) = self.virtual_cache.borrow().get(&table.id) {
@@ -654,6 +662,11 @@ impl<'p> Execution<'p> {
             self.next_subquery += 1;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns the number of rows that the statement has changed here, and that its tag omits.
+    pub fn indirect_rows(&self) -> u64 {
+        self.writes.as_ref().map_or(0, |writes| writes.indirect_rows)
     }
 
     /// Runs `subquery` and returns the value of its parameter `param`, which is NULL for a CTE.

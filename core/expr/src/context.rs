@@ -126,6 +126,10 @@ pub trait CatalogFunctions {
     /// values of a remote sequence can be fetched together.
     fn expect_nextval(&self, _sequence: &Datum, _calls: usize) {}
 
+    /// Records that the statement has changed `rows` rows which its command tag omits, such as those
+    /// of a referential action.
+    fn count_indirect_rows(&self, _rows: u64) {}
+
     /// Returns the value of the parameter number `param`, which is NULL in the context. A statement
     /// that runs its subqueries on demand computes their results here.
     fn subquery_value(&self, _param: usize) -> SqlResult<Datum> {

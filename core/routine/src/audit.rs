@@ -34,13 +34,16 @@ impl RoutineContext<'_> {
             let statement = Statement { prepared, text: &prepared.text, params };
             postponed = statement_audit::begin_substatement(self.engine, &self.context, statement);
         }
+        let outer_rows = self.context.routines.indirect_rows.get();
         let result = run(self);
+        let indirect_rows =
+            self.context.routines.indirect_rows.replace(outer_rows).saturating_sub(outer_rows);
         let rows = result.as_ref().ok().copied();
         if !postponed.is_empty() {
             statement_audit::write_postponed(self.engine, &self.context, postponed, rows);
         }
         if let Some(rows) = rows.filter(|_| self.context.values.backend_pid != 0) {
-            statement_audit::log_if_large(self.engine, &self.context, prepared, rows);
+            statement_audit::log_if_large(self.engine, &self.context, prepared, rows, indirect_rows);
         }
         result
     }

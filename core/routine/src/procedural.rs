@@ -536,6 +536,10 @@ impl CatalogFunctions for Callbacks<'_, '_> {
         }
     }
 
+    fn count_indirect_rows(&self, rows: u64) {
+        self.routine_context.borrow().context.routines.indirect_rows.update(|sum| sum + rows);
+    }
+
     fn read_clock(&self) -> Option<i64> {
         self.with_calls(|calls, caller| calls.read_clock(caller))
     }

@@ -49,6 +49,9 @@ pub struct SessionRoutines {
     /// start.
     pub has_new_transaction: Cell<bool>,
     pub audit: RefCell<crate::statement_audit::SessionAudit>,
+    /// The number of rows that the running statements have changed and that their command tags
+    /// omit: those of referential actions, of `WITH` queries and of `EXPLAIN ANALYZE`.
+    pub indirect_rows: Cell<u64>,
     pub sequence_values: RefCell<CachedValues>,
     /// The catalog changes of the running command, or `None` unless it has event triggers.
     pub catalog_changes: RefCell<Option<Vec<CatalogChange>>>,

@@ -15,6 +15,7 @@
 //! | the names of custom settings, `currval` and `lastval` | kept | restored | applied |
 //! | prepared statements | kept | restored | never changed there |
 //! | the [draws](crate::draws) of its transaction | kept | discarded | applied |
+//! | the number of indirectly changed rows | kept | restored | added |
 //! | new cursors | closed | closed | never left open there |
 //!
 //! The first column is PostgreSQL's behavior. Each operation names every field of its types, so
@@ -42,6 +43,7 @@ pub struct SessionMark {
     cursors: u64,
     /// The number of the draws of the running client statement.
     draws: usize,
+    indirect_rows: u64,
 }
 
 impl SessionMark {
@@ -71,9 +73,11 @@ pub struct SessionChanges {
     /// The `currval` and `lastval` state, if that has changed.
     pub sequences: Option<SessionSequences>,
     pub draws: Vec<Draw>,
+    /// The increase of [`SessionRoutines::indirect_rows`](crate::routines::SessionRoutines).
+    pub indirect_rows: u64,
 }
 
-wire_struct!(SessionChanges { defined, assignments, notifications, sequences, draws });
+wire_struct!(SessionChanges { defined, assignments, notifications, sequences, draws, indirect_rows });
 
 impl SessionContext {
     /// Returns the present state of the session.
@@ -86,6 +90,7 @@ impl SessionContext {
             statements: self.routines.statements.borrow().clone(),
             cursors: self.routines.cursors.borrow().mark(),
             draws: self.draw_count(),
+            indirect_rows: self.routines.indirect_rows.get(),
         }
     }
 
@@ -104,12 +109,13 @@ impl SessionContext {
     /// Undoes the changes since `mark`. Returns whether that has changed a setting, in which case
     /// the caller must derive its role and search path again.
     pub fn roll_back(&self, mark: &SessionMark, undo: Undo) -> bool {
-        let SessionMark { settings, channel_actions, sequences, statements, cursors, draws: _ } =
+        let SessionMark { settings, channel_actions, sequences, statements, cursors, draws: _, indirect_rows } =
             mark;
         self.channels.statement_actions.borrow_mut().truncate(*channel_actions);
         self.routines.cursors.borrow_mut().close_since(*cursors);
         if undo == Undo::Attempt {
             self.forget_draws(mark);
+            self.routines.indirect_rows.set(*indirect_rows);
             self.sequences.replace(sequences.clone());
             self.routines.statements.replace(statements.clone());
         }
@@ -138,15 +144,17 @@ impl SessionContext {
         let is_unchanged = self.settings.borrow().is_untouched_since(&mark.settings)
             && !self.has_notified_since(mark)
             && *self.sequences.borrow() == mark.sequences
-            && self.draw_count() == mark.draws;
+            && self.draw_count() == mark.draws
+            && self.routines.indirect_rows.get() == mark.indirect_rows;
         if is_unchanged { None } else { self.collect_changes(mark) }
     }
 
     fn collect_changes(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
         // A statement that leaves a prepared statement or a cursor runs on its session's instance.
-        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _, draws } =
+        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _, draws, indirect_rows } =
             mark;
-        let mut changes = SessionChanges::default();
+        let indirect_rows = self.routines.indirect_rows.get().saturating_sub(*indirect_rows);
+        let mut changes = SessionChanges { indirect_rows, ..SessionChanges::default() };
         let own = self.settings.borrow();
         if !own.is_untouched_since(settings) {
             changes.defined = own.defined_since(settings);
@@ -171,7 +179,8 @@ impl SessionContext {
     /// # Errors
     /// `54000` if the session would have too many notifications or custom settings.
     pub fn apply(&self, changes: SessionChanges) -> SqlResult<()> {
-        let SessionChanges { defined, assignments, notifications, sequences, draws } = changes;
+        let SessionChanges { defined, assignments, notifications, sequences, draws, indirect_rows } = changes;
+        self.routines.indirect_rows.update(|sum| sum.saturating_add(indirect_rows));
         if let Some(transaction) = &self.transaction {
             for Draw { source, value } in draws {
                 transaction.draws.borrow_mut().add(source, value);

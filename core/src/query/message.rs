@@ -52,6 +52,8 @@ pub struct FragmentResponse {
     pub writes: Traffic,
     pub nodes: Vec<NodeStats>,
     pub report: Option<ReadReport>,
+    /// The number of changed rows that `count` omits. It is 0 before format 5.
+    pub indirect_rows: u64,
 }
 
 wire_struct!(FragmentRequest {
@@ -73,7 +75,9 @@ wire_struct!(FragmentResponse {
     count,
     writes,
     nodes,
-    report
+    report,
+    #[since(5)]
+    indirect_rows
 });
 
 /// The table, bucket and key of a row.

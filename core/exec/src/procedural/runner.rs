@@ -189,6 +189,10 @@ impl CatalogFunctions for Runner<'_, '_> {
         self.functions().call(function, args)
     }
 
+    fn count_indirect_rows(&self, rows: u64) {
+        self.functions().count_indirect_rows(rows);
+    }
+
     fn read_clock(&self) -> Option<i64> {
         self.functions().read_clock()
     }

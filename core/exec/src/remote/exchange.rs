@@ -192,6 +192,7 @@ impl Operator for GatherExec<'_> {
         let stage = build_stage(self.fragment, &mut self.sent.drain(..), context);
         let gathered = coordinator.gather(stage)?;
         self.count = gathered.count;
+        context.report_indirect_rows(gathered.indirect_rows);
         self.rows = Some(MotionReceiver::new(gathered.rows));
         self.next_gathered(context)
     }

@@ -94,6 +94,8 @@ pub struct Gathered {
     pub rows: Box<dyn BlockSource>,
     /// The sum of the row counts in the replica sets' command tags.
     pub count: u64,
+    /// The number of changed rows that those tags omit.
+    pub indirect_rows: u64,
 }
 
 /// The blocks that all senders of a motion have for one receiver.

@@ -108,6 +108,8 @@ pub struct StatementWrites<'p> {
     has_locked_parents: bool,
     /// The writes that have left `sets`.
     output: DrainedWrites,
+    /// The number of changed rows that the statement's command tag omits.
+    pub indirect_rows: u64,
 }
 
 impl<'p> StatementWrites<'p> {
@@ -124,7 +126,14 @@ impl<'p> StatementWrites<'p> {
             changed_rows: KeySet::default(),
             has_locked_parents: false,
             output: DrainedWrites::default(),
+            indirect_rows: 0,
         }
+    }
+
+    /// Counts the changed `rows` of a finished command that has no command tag of its own.
+    fn count_indirect(&mut self, rows: u64, context: &ExecContext<'_>) {
+        self.indirect_rows += rows;
+        context.report_indirect_rows(rows);
     }
 
     /// Enforces the unique keys for all changes so far. A procedural statement does so by writing

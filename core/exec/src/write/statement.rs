@@ -165,6 +165,10 @@ impl<'p> DmlExec<'p> {
             return Poll::Ready(Err(error.clone()));
         }
         self.writer.end(writes, context)?;
+        let is_in_with = !std::ptr::eq(self.plan, &writes.prepared.plan);
+        if (is_in_with || context.instrumentation.is_some()) && self.command.overwrites() {
+            writes.count_indirect(self.writer.count, context);
+        }
         Poll::Ready(Ok(match self.command {
             Command::Insert | Command::Upsert(..) => CommandTag::Insert(self.writer.count),
             Command::Update(_) => CommandTag::Update(self.writer.count),
@@ -475,6 +479,15 @@ impl<'p> DmlExec<'p> {
 }
 
 impl<'p> Command<'p> {
+    /// Returns whether the command can update or delete rows.
+    fn overwrites(self) -> bool {
+        match self {
+            Command::Insert => false,
+            Command::Upsert(plan, _) => matches!(plan.on_conflict, OnConflict::Update(_)),
+            Command::Update(_) | Command::Delete | Command::Merge(_) => true,
+        }
+    }
+
     fn key_dependence(self, is_procedural: bool) -> KeyDependence {
         match self {
             Command::Insert | Command::Delete => KeyDependence::Independent,

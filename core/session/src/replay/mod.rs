@@ -359,6 +359,8 @@ impl<E: Engine> Session<E> {
                 self.revise(at, revision)?;
             }
         }
+        // The earlier statements have already been logged with their rows.
+        self.context.routines.indirect_rows.set(0);
         Ok(())
     }
 

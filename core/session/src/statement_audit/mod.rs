@@ -233,23 +233,26 @@ pub(crate) fn end_client_statement(
         let entries = std::mem::take(&mut context.routines.audit.borrow_mut().postponed);
         write_postponed(engine, context, entries, rows);
     }
+    let indirect_rows = context.routines.indirect_rows.take();
     if let Some(rows) = rows {
-        log_if_large(engine, context, prepared, rows);
+        log_if_large(engine, context, prepared, rows, indirect_rows);
     }
 }
 
 /// Logs `prepared`, which has succeeded with `rows`, if it has truncated a table or has overwritten or
-/// deleted many rows.
+/// deleted many rows. `indirect_rows` is the number of changed rows that `rows` omits.
 #[inline]
 pub fn log_if_large(
     engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
     prepared: &Prepared,
     rows: u64,
+    indirect_rows: u64,
 ) {
     let rows_min = context.settings.borrow().audit_switches().changed_rows_min;
-    if rows >= rows_min || matches!(prepared.plan, Plan::Ddl(..)) && rows_min != u64::MAX {
-        log_change(engine, context, prepared, rows);
+    let is_ddl = matches!(prepared.plan, Plan::Ddl(..));
+    if rows.saturating_add(indirect_rows) >= rows_min || is_ddl && rows_min != u64::MAX {
+        log_change(engine, context, prepared, rows, indirect_rows);
     }
 }
 
@@ -259,22 +262,28 @@ fn log_change(
     context: &SessionContext,
     prepared: &Prepared,
     rows: u64,
+    indirect_rows: u64,
 ) {
     let rows = match &prepared.plan {
         _ if prepared.access.relations.changes_only_temporary_tables => return,
         Plan::Session(SessionStmt::Execute { name, explain: None, .. }) => {
             if let Ok(Some(named)) = context.routines.statement(name) {
-                log_change(engine, context, &named, rows);
+                log_change(engine, context, &named, rows, indirect_rows);
             }
             return;
         }
         Plan::Ddl(ddl, _) if ddl.tag == accesses::TRUNCATE => None,
+        // The rows of `EXPLAIN ANALYZE` are the lines of its plan.
+        _ if prepared.analyze.is_some() && indirect_rows > 0 => Some(0),
         Plan::Insert(insert) if matches!(insert.on_conflict, OnConflict::Update(_)) => Some(rows),
         Plan::Update(_) | Plan::Delete(_) | Plan::Merge(_) => Some(rows),
-        // The rows of a query with a data-modifying `WITH` clause are usually the changed ones.
-        Plan::Query(_) if !prepared.access.relations.direct_writes.is_empty() => Some(rows),
+        _ if indirect_rows > 0 => Some(0),
         _ => return,
     };
+    let rows = rows.map(|direct| direct.saturating_add(indirect_rows));
+    if rows.is_some_and(|rows| rows < context.settings.borrow().audit_switches().changed_rows_min) {
+        return;
+    }
     let (query_id, statement) = (prepared.query_id, &normalize(&prepared.text));
     engine.report_statement(context, StatementReport::LargeChange { query_id, statement, rows });
 }

@@ -271,6 +271,8 @@ impl FragmentRunner<'_> {
             for node in &mut response.nodes {
                 (node.startup_ns, node.total_ns) = (0, 0);
             }
+        } else {
+            response.indirect_rows = execution.indirect_rows();
         }
         while execution.free(FREED_ROWS_PER_TURN) {
             next_turn(instance).await;

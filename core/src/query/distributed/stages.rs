@@ -84,6 +84,7 @@ struct StageOutput {
     /// The shipments of all senders for each receiver.
     by_receiver: Vec<Vec<Shipment>>,
     count: u64,
+    indirect_rows: u64,
 }
 
 impl StageRunner<'_> {
@@ -92,9 +93,9 @@ impl StageRunner<'_> {
     /// # Errors
     /// The error of any replica set, or a retryable error if they do not cover all buckets.
     pub async fn gather(&self, stage: Stage<'_>) -> SqlResult<Gathered> {
-        let StageOutput { by_receiver, count } = self.run(stage).await?;
+        let StageOutput { by_receiver, count, indirect_rows } = self.run(stage).await?;
         let shipments = by_receiver.into_iter().flatten().collect();
-        Ok(Gathered { rows: Box::new(StreamReader::new(self.executor.instance, shipments)), count })
+        Ok(Gathered { rows: Box::new(StreamReader::new(self.executor.instance, shipments)), count, indirect_rows })
     }
 
     async fn run(&self, mut stage: Stage<'_>) -> SqlResult<StageOutput> {
@@ -209,6 +210,7 @@ impl StageRunner<'_> {
             }
             stage.record(&response.nodes, response.sent);
             output.count += response.count;
+            output.indirect_rows += response.indirect_rows;
             if response.writes.rows > 0 {
                 self.cache.held_writes.borrow_mut().push((*group, response.writes));
             }

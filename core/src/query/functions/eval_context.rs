@@ -145,6 +145,12 @@ impl CatalogFunctions for CallContext<'_> {
         self.expect_sequence_values(sequence, calls);
     }
 
+    fn count_indirect_rows(&self, rows: u64) {
+        let context = self.statement.context;
+        self.statement.side_effects.mark_session(context);
+        context.routines.indirect_rows.update(|sum| sum + rows);
+    }
+
     fn draw_random(&self, fresh: u64) -> u64 {
         let bits = self.recorded_draw(DrawSource::Random).unwrap_or(fresh.cast_signed());
         self.record_draw(DrawSource::Random, bits).cast_unsigned()

@@ -227,6 +227,7 @@ impl<'p> KeyStage<'p> {
             ready!(action.apply_set_aside(writes, context))?;
             ready!(writes.check_unique_keys(context))?;
             action.writer.end(writes, context)?;
+            writes.count_indirect(action.writer.count, context);
         }
         Poll::Ready(Ok(()))
     }
