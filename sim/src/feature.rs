@@ -275,8 +275,6 @@ impl Feature {
             (Backup | LiveCopy, Tiers | Plugin) => true,
             // A restored cluster deletes expired rows by itself, and the old format has no expiry.
             (Backup | Upgrade, Expiry) => true,
-            // Its check relies on nearly true clocks. Cold tables and the old format have no past.
-            (Past, Clocks | Mistakes | ColdTables | Upgrade) => true,
             // The old format has no catalog leases, and a recovery can lose a revocation.
             (Upgrade | QuorumLoss, Revocations) => true,
             // The old format lacks the parameters, and a copy would inherit them.

@@ -43,7 +43,13 @@ impl RoutineContext<'_> {
             statement_audit::write_postponed(self.engine, &self.context, postponed, rows);
         }
         if let Some(rows) = rows.filter(|_| self.context.values.backend_pid != 0) {
-            statement_audit::log_if_large(self.engine, &self.context, prepared, rows, indirect_rows);
+            statement_audit::log_if_large(
+                self.engine,
+                &self.context,
+                prepared,
+                rows,
+                indirect_rows,
+            );
         }
         result
     }

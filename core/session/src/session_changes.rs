@@ -77,7 +77,14 @@ pub struct SessionChanges {
     pub indirect_rows: u64,
 }
 
-wire_struct!(SessionChanges { defined, assignments, notifications, sequences, draws, indirect_rows });
+wire_struct!(SessionChanges {
+    defined,
+    assignments,
+    notifications,
+    sequences,
+    draws,
+    indirect_rows
+});
 
 impl SessionContext {
     /// Returns the present state of the session.
@@ -109,8 +116,15 @@ impl SessionContext {
     /// Undoes the changes since `mark`. Returns whether that has changed a setting, in which case
     /// the caller must derive its role and search path again.
     pub fn roll_back(&self, mark: &SessionMark, undo: Undo) -> bool {
-        let SessionMark { settings, channel_actions, sequences, statements, cursors, draws: _, indirect_rows } =
-            mark;
+        let SessionMark {
+            settings,
+            channel_actions,
+            sequences,
+            statements,
+            cursors,
+            draws: _,
+            indirect_rows,
+        } = mark;
         self.channels.statement_actions.borrow_mut().truncate(*channel_actions);
         self.routines.cursors.borrow_mut().close_since(*cursors);
         if undo == Undo::Attempt {
@@ -151,8 +165,15 @@ impl SessionContext {
 
     fn collect_changes(&self, mark: &SessionMark) -> Option<Box<SessionChanges>> {
         // A statement that leaves a prepared statement or a cursor runs on its session's instance.
-        let SessionMark { settings, channel_actions, sequences, statements: _, cursors: _, draws, indirect_rows } =
-            mark;
+        let SessionMark {
+            settings,
+            channel_actions,
+            sequences,
+            statements: _,
+            cursors: _,
+            draws,
+            indirect_rows,
+        } = mark;
         let indirect_rows = self.routines.indirect_rows.get().saturating_sub(*indirect_rows);
         let mut changes = SessionChanges { indirect_rows, ..SessionChanges::default() };
         let own = self.settings.borrow();
@@ -179,7 +200,8 @@ impl SessionContext {
     /// # Errors
     /// `54000` if the session would have too many notifications or custom settings.
     pub fn apply(&self, changes: SessionChanges) -> SqlResult<()> {
-        let SessionChanges { defined, assignments, notifications, sequences, draws, indirect_rows } = changes;
+        let SessionChanges { defined, assignments, notifications, sequences, draws, indirect_rows } =
+            changes;
         self.routines.indirect_rows.update(|sum| sum.saturating_add(indirect_rows));
         if let Some(transaction) = &self.transaction {
             for Draw { source, value } in draws {

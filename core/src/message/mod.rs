@@ -582,7 +582,8 @@ impl Msg {
             },
             tag => return r.unknown_tag(tag),
         };
-        let (mut catalog, mut items, mut stamp) = (CatalogVersion(0), Vec::new(), None::<Timestamp>);
+        let (mut catalog, mut items, mut stamp) =
+            (CatalogVersion(0), Vec::new(), None::<Timestamp>);
         if body.is_rpc() {
             catalog = Wire::read(&mut r)?;
             items = r.list(|r| Body::read_rpc(r.u8()?, r))?;

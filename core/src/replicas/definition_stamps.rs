@@ -30,7 +30,8 @@ impl DefinitionStamps {
 
     /// Records `commit`, which is the last change that `ring` has applied.
     pub fn record(&mut self, commit: &DraftCommit, ring: &RingState) {
-        let start = HistoryStart { stamp: ring.slots.catalog_stamp, limit: HistoryLimit::Definition };
+        let start =
+            HistoryStart { stamp: ring.slots.catalog_stamp, limit: HistoryLimit::Definition };
         if commit.changes.iter().any(|change| matches!(change, ResolvedChange::Import(_))) {
             // An import replaces the whole catalog.
             self.unlisted = start;

@@ -314,6 +314,11 @@ impl Instance {
         self.state.borrow().replicas.caught_up
     }
 
+    /// Returns the wall-clock time that the instance has used in its last turn.
+    pub fn used_time(&self) -> basalt_runtime::Wall {
+        self.state.borrow().env.now.wall
+    }
+
     /// Returns the latest stamp that the instance's replica has issued or seen, or 0.
     pub fn newest_stamp(&self) -> basalt_base::Timestamp {
         let shard = &self.state.borrow().replicas.shard;

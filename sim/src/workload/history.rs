@@ -90,6 +90,16 @@ pub struct History {
     /// The rows that each transaction block has read, whether or not it commits, by the index of
     /// its invocation in `entries`.
     pub block_reads: BTreeMap<usize, BlockReads>,
+    /// The turns in which an instance has used a wrong time, in order, if the run reads the past.
+    pub wrong_times: Vec<WrongTime>,
+}
+
+/// The wall-clock time that an instance has used at the simulated time `time_ns`.
+#[derive(Clone, Copy, Debug)]
+pub struct WrongTime {
+    pub time_ns: u64,
+    /// The time in microseconds since the Unix epoch.
+    pub used_us: u64,
 }
 
 /// The results that a client has received so far inside a transaction block.

@@ -41,7 +41,7 @@ mod read_committed;
 pub mod revocations;
 mod session;
 pub mod shared;
-mod snapshots;
+pub mod snapshots;
 mod statistics;
 pub mod transaction;
 pub mod wire;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::databases::DatabaseAction;
 use super::read_committed::Race;
-use super::snapshots::{NO_HISTORY, NO_SUCH_SNAPSHOT};
+use super::snapshots::{FUTURE_TIME, NO_HISTORY, NO_SUCH_SNAPSHOT, OLD_FORMAT};
 use super::transaction::Transaction;
 
 /// The number of rows in the `registers` table. Keys start at 0, and every value is initially 0.
@@ -363,7 +363,7 @@ impl Op {
             Op::Race { race } => race.may_fail_with(code),
             Op::Database { action, .. } => action.may_fail_with(code),
             Op::ImportSnapshot => code == NO_SUCH_SNAPSHOT,
-            Op::ReadPast { .. } => code == NO_HISTORY,
+            Op::ReadPast { .. } => [NO_HISTORY, FUTURE_TIME, OLD_FORMAT].contains(&code),
             Op::Schema { change: SchemaChange::KeyInserted } => code == "42P16",
             Op::Transaction(transaction) => transaction.may_fail_with(code),
             _ => false,

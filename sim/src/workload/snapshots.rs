@@ -18,6 +18,10 @@ const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 pub const NO_SUCH_SNAPSHOT: &str = "22023";
 /// The SQLSTATE for a time that the history of a table does not reach.
 pub const NO_HISTORY: &str = "72000";
+/// The SQLSTATE for a time in the future, which a clock that is set back can cause.
+pub const FUTURE_TIME: &str = "22023";
+/// The SQLSTATE for a read of the past before an upgrade is finalized.
+pub const OLD_FORMAT: &str = "0A000";
 
 /// Reads the accounts twice, and checks that both reads match.
 #[derive(Debug)]

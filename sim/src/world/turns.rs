@@ -111,6 +111,11 @@ impl World<'_> {
         process.contract.end_turn();
         write_recording(&self.recordings, host, |writer| writer.end_turn(now, &effects));
         process.inbox = events;
+        if self.plan.has(crate::feature::Feature::Past) {
+            let (history, used) =
+                (&mut self.history.borrow_mut(), process.node.instance.used_time());
+            crate::check::past_reads::record_time(history, self.now_ns, used.0);
+        }
         self.monitor.check_turn(host, &work);
         self.check_groups(host);
         self.observe_finalization(host);

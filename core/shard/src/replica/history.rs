@@ -32,7 +32,8 @@ impl ShardReplica {
     /// Frees all old row versions, and keeps none until the next maintenance.
     pub fn suspend_history(&mut self, now: Mono, cause: HistoryLimit) {
         let next_maintenance = now + MAINTENANCE_INTERVAL;
-        self.history = History { suspended_by: Some(cause), next_maintenance, ..History::default() };
+        self.history =
+            History { suspended_by: Some(cause), next_maintenance, ..History::default() };
         self.store.old_versions.disable();
     }
 
