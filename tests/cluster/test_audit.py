@@ -23,6 +23,7 @@ SCHEMA = f"""
     CREATE TABLE customer (id int PRIMARY KEY) DISTRIBUTED BY (id);
     CREATE TABLE invoice (customer int REFERENCES customer ON DELETE CASCADE)
         DISTRIBUTED BY (customer);
+    GRANT DELETE ON invoice TO watcher;
     GRANT ALL ON customer, invoice TO {USER};
 """
 
@@ -128,6 +129,7 @@ def test_role_selects_relations_and_columns(connect):
     assert session.summarize("DELETE FROM account WHERE id = 0") == [
         "OBJECT 1 WRITE DELETE public.account"
     ]
+    assert session.summarize("DELETE FROM customer") == ["OBJECT 1 WRITE DELETE public.invoice"]
 
 
 def test_values_are_logged_only_on_request(connect):

@@ -1,7 +1,8 @@
 //! The class of a statement, and the relations and functions for which it gets audit entries.
 //!
 //! The relations come from the privileges that the statement needs, so they include the tables
-//! behind views, but not those that only a foreign key check reads.
+//! behind views, but not those that only a foreign key check reads. The tables that referential
+//! actions can change are added to them.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use basalt_base::TableId;
 use basalt_catalog::access::{Requirement, Securable};
 use basalt_catalog::catalog::Catalog;
 use basalt_parser::{SessionStmt, normalize};
+use basalt_plan::foreign_key::FkAction;
 use basalt_plan::{Copy, Plan, Prepared};
 use basalt_sysviews::virtual_table;
 use basalt_types::privilege::Privileges;
@@ -43,6 +45,8 @@ struct RelationUse {
     privileges: Privileges,
     /// Whether the role of `pgaudit.role` has one of those privileges on the columns that are used.
     is_watched: bool,
+    /// Whether a referential action can change the relation.
+    has_action: bool,
 }
 
 /// Returns the first keyword of the statement `text` in uppercase.
@@ -109,6 +113,7 @@ pub fn select(
         // A locking clause needs the privilege to update, but only reads.
         let is_written = prepared.access.relations.direct_writes.contains(id)
             || prepared.access.relations.writes.contains(id)
+            || used.has_action
             || matches!(prepared.plan, Plan::Copy(_));
         let needed = COMMANDS.iter().find(|(privilege, _)| used.privileges.intersects(*privilege));
         let verb = needed.filter(|_| is_written).map_or("SELECT", |(_, verb)| *verb);
@@ -160,8 +165,10 @@ fn relation_uses(
             .any(|of| watchers.contains(&of.grantee) && of.privileges.intersects(wanted))
     };
     let mut uses = BTreeMap::new();
-    for required in &prepared.access.relations.required {
-        let (id, column, wanted) = match required.requirement {
+    let required = prepared.access.relations.required.iter().map(|of| (&of.requirement, false));
+    let of_actions = action_requirements(prepared);
+    for (requirement, is_action) in required.chain(of_actions.iter().map(|of| (of, true))) {
+        let (id, column, wanted) = match *requirement {
             Requirement::Relation(id, wanted) | Requirement::AnyColumn(id, wanted) => {
                 (id, None, wanted)
             }
@@ -171,10 +178,13 @@ fn relation_uses(
         if !COMMANDS.iter().any(|(privilege, _)| wanted.intersects(*privilege)) {
             continue;
         }
-        let used = uses
-            .entry(id)
-            .or_insert(RelationUse { privileges: Privileges::NONE, is_watched: false });
+        let used = uses.entry(id).or_insert(RelationUse {
+            privileges: Privileges::NONE,
+            is_watched: false,
+            has_action: false,
+        });
         used.privileges |= wanted;
+        used.has_action |= is_action;
         if let Some(table) = catalog.tables.get(id).filter(|_| !watchers.is_empty()) {
             used.is_watched |= is_granted(Securable::relation(table), wanted)
                 || column.is_some_and(|at| is_granted(Securable::column(table, at), wanted));
@@ -183,10 +193,29 @@ fn relation_uses(
     // Most system catalogs need no privilege.
     for id in prepared.access.relations.direct_reads.iter().filter(|id| **id < TableId::FIRST_USER)
     {
-        uses.entry(*id)
-            .or_insert(RelationUse { privileges: Privileges::SELECT, is_watched: false });
+        uses.entry(*id).or_insert(RelationUse {
+            privileges: Privileges::SELECT,
+            is_watched: false,
+            has_action: false,
+        });
     }
     uses
+}
+
+/// Returns the privileges that the referential actions of `prepared` would need as statements.
+fn action_requirements(prepared: &Prepared) -> Vec<Requirement> {
+    let Some(plan) = &prepared.foreign_keys else { return Vec::new() };
+    let (relations, mut required) = (&prepared.access.relations, Vec::new());
+    for key in plan.keys.iter().filter(|key| key.has_actions()) {
+        let child = &plan.tables[key.child].table;
+        if relations.writes.contains(&child.id) {
+            let deletes = relations.deletes_rows && matches!(key.on_delete, FkAction::Cascade);
+            let wanted = if deletes { Privileges::DELETE } else { Privileges::UPDATE };
+            let root = child.partitioning.ancestors.last().unwrap_or(&child.id);
+            required.push(Requirement::Relation(*root, wanted));
+        }
+    }
+    required
 }
 
 /// Returns the kind and the qualified name of the relation `id`.

@@ -95,7 +95,11 @@ impl StageRunner<'_> {
     pub async fn gather(&self, stage: Stage<'_>) -> SqlResult<Gathered> {
         let StageOutput { by_receiver, count, indirect_rows } = self.run(stage).await?;
         let shipments = by_receiver.into_iter().flatten().collect();
-        Ok(Gathered { rows: Box::new(StreamReader::new(self.executor.instance, shipments)), count, indirect_rows })
+        Ok(Gathered {
+            rows: Box::new(StreamReader::new(self.executor.instance, shipments)),
+            count,
+            indirect_rows,
+        })
     }
 
     async fn run(&self, mut stage: Stage<'_>) -> SqlResult<StageOutput> {
