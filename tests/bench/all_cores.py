@@ -14,21 +14,33 @@ import dataclasses
 import os
 import re
 import statistics
+import tempfile
 
-from tests.bench import cores, servers
+from tests.bench import servers
+from tests.bench.counts import workloads
 from tests.bench.results import Table, alternate
 from tests.harness.cluster import Cluster
+from tests.harness.process import run
 
-REPORTS = r"""\if :tenth = 1
-UPDATE branch SET balance = balance + :delta WHERE id = :branch;
+CLIENTS = 64
+# The time, in seconds, within which mirrors of these tables appear under load.
+MIRROR_TIME = 3
+SCRIPT = r"""\set author random(1, 1950)
+\set tenth random(1, 10)
+\if :tenth = 1
+UPDATE author SET karma = karma + 1 WHERE id = :author;
 \else
-SELECT count(*), sum(b.balance), max(r.body) FROM branch b JOIN review r ON r.branch = b.id
-WHERE b.id BETWEEN :branch AND :branch + 49;
+SELECT {};
 \endif
 """
+JOIN = "FROM author a JOIN post p ON p.author = a.id WHERE a.id"
 SCRIPTS = {
-    "Joins of 10 rows and 10% updates": cores.MIX,
-    "Joins of 500 rows and 10% updates": REPORTS,
+    "Joins of 10 rows and 10% updates": SCRIPT.format(
+        f"a.name, p.id, p.title {JOIN} = :author ORDER BY p.id DESC LIMIT 5"
+    ),
+    "Joins of 500 rows and 10% updates": SCRIPT.format(
+        f"count(*), sum(a.karma), max(p.title) {JOIN} BETWEEN :author AND :author + 49"
+    ),
 }
 
 
@@ -53,11 +65,15 @@ def median_rates(sides, script, args):
     """Returns the statements per second of each side, by its title."""
 
     def rate(side, seconds):
-        report = cores.run_script(side.url, script, f"-T{seconds}")
+        with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
+            file.write(script)
+            file.flush()
+            flags = ["-n", "-Mprepared", f"-c{CLIENTS}", f"-T{seconds}", "-f", file.name]
+            report = run("pgbench", *flags, side.url)
         return float(re.search(r"^tps = ([\d.]+)", report, re.M)[1])
 
     for side in sides:
-        rate(side, cores.MIRROR_TIME)
+        rate(side, MIRROR_TIME)
     rounds = alternate(args.rounds, sides, lambda side: rate(side, args.seconds))
     return {title: statistics.median(rates) for title, rates in rounds.items()}
 
@@ -78,7 +94,7 @@ def main():
             Side(postgres.title, postgres.url()),
         ]
         for side in sides:
-            cores.load(side.url, "home")
+            workloads.load(side.url, is_sharded=False, only_posts=True)
         for title, script in SCRIPTS.items():
             table.add(title, median_rates(sides, script, args))
     table.publish()

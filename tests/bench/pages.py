@@ -36,9 +36,6 @@ PANELS = [
     ("Updating all rows", "bulk", "`UPDATE` of all rows"),
     ("Loading with COPY", "bulk", "`COPY FROM`"),
     ("Loading with pgbench -i", "bulk", "`pgbench -i`"),
-    ("Sharded: CPU per point read", "cores", "Read by key"),
-    ("Sharded: CPU per tenant's function", "cores", "A tenant's function"),
-    ("Sharded: CPU per TPC-B transaction", "cores", "TPC-B"),
 ]
 # The layout of the chart, in pixels.
 COLUMNS, MARGIN, PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE = 3, 16, 290, 104, 106, 20
@@ -72,15 +69,6 @@ def text(x, y, content, kind="label"):
     return f'<text x="{x:.0f}" y="{y}" class="{kind}">{html.escape(content)}</text>'
 
 
-def bars(section, row):
-    """Returns the unit of a panel, and the length of each of its bars by label."""
-    if section != "cores":
-        return row["unit"], figures(row)
-    one, ratio = row["values"]["One instance, µs"], row["values"]["Four, ratio"]
-    postgres = row["values"]["PostgreSQL, µs"]
-    return "µs", {"Basalt, 1 core": one, "Basalt, 4 cores": one * ratio, "PostgreSQL": postgres}
-
-
 def panel(x, y, title, unit, lengths):
     """Yields the SVG elements of one bar per system, on a linear scale that starts at zero."""
     yield text(x, y, title, "title")
@@ -90,17 +78,18 @@ def panel(x, y, title, unit, lengths):
         width = BAR_WIDTH * value / longest if value > 0 else 0
         yield text(x, base, system)
         place = f'x="{left}" y="{base - 12}" width="{width:.1f}" height="14"'
-        yield f'<rect {place} class="{system.partition(",")[0].lower()}"/>'
+        yield f'<rect {place} class="{system.lower()}"/>'
         yield text(left + width + 5, base, format_cell(value, unit, system))
 
 
 def chart(results):
     """Returns an SVG image with the panels of the sections that have been measured."""
-    panels = [
-        (title, *bars(section, results[section]["table"]["rows"][row]))
+    rows = {
+        title: results[section]["table"]["rows"][row]
         for title, section, row in PANELS
         if section in results
-    ]
+    }
+    panels = [(title, row["unit"], figures(row)) for title, row in rows.items()]
     elements, y = [], MARGIN + LINE
     for first in range(0, len(panels), COLUMNS):
         band = panels[first : first + COLUMNS]

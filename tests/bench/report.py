@@ -57,9 +57,8 @@ SECTIONS = {
     "throughput": Section("throughput single", QUICK, ("PostgreSQL", "Redis", "Tarantool")),
     "bulk": Section("writes bulk", "--rounds 1 --rows 10000"),
     "scans": Section("scans", "--rounds 1 --rows 5000", ("PostgreSQL", "DuckDB")),
-    "scale-out": Section("scale_out --only point,tpcc,pgbench,join", "--tiny", ()),
     "all-cores": Section("all_cores", "--rounds 1 --seconds 1"),
-    "cores": Section("cores", "--transactions 640"),
+    "counts": Section("counts", "--only one:read,wide:read-only", ()),
     "replicated": Section("throughput replicated", QUICK, ("etcd",)),
     "transactions": Section("transactions --only cpu", FEW),
     "instructions": Section("transactions --only counts", ""),
@@ -80,7 +79,7 @@ SECTIONS = {
     "hostile": Section("hostile", "--seconds 2", ()),
 }
 # These have every figure of the README and the chart.
-DEFAULT = ["throughput", "bulk", "scans", "scale-out", "all-cores", "cores"]
+DEFAULT = ["throughput", "bulk", "scans", "all-cores"]
 
 
 def version_in(text):

@@ -240,12 +240,9 @@ class Cluster:
         raise RuntimeError(f"{online} of {count} instances are online")
 
     def wait_balanced(self, seconds=60, replica_sets="(SELECT count(*) FROM _pico_replicaset)"):
-        """Waits until `replica_sets`, by default all, own equally many buckets.
-
-        Their number must divide 3,000.
-        """
+        """Waits until `replica_sets`, by default all, own equally many buckets, within one."""
         is_balanced = f"""
-            SELECT count(*) = {replica_sets} AND min(owned) = max(owned)
+            SELECT count(*) = {replica_sets} AND max(owned) - min(owned) <= 1
             FROM (SELECT sum(bucket_id_end - bucket_id_start + 1) AS owned FROM _pico_bucket
                   GROUP BY current_replicaset_name) s"""
         end = time.monotonic() + seconds

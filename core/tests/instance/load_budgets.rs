@@ -1,5 +1,5 @@
 //! The budgets of messages and log entries per transaction for 64 clients of four busy instances,
-//! whose turns combine the work of several clients. `tests/bench/cores.py` measures the same
+//! whose turns combine the work of several clients. `tests/bench/counts` measures the same
 //! workloads on a real server. `--nocapture` prints the counts.
 
 use basalt_runtime::Rng;

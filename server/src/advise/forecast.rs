@@ -3,7 +3,7 @@
 //! Both use one estimate of CPU time. A statement has the cost that it would have on one instance,
 //! plus that of each request to another replica set, plus that of each further replica set in its
 //! commit. With an even load, `n` cores are then `n × local / (local + overhead)` times as fast as
-//! one. The constants are microseconds from `tests/bench/cores.py`, of which only the ratios
+//! one. The constants are microseconds of CPU time on four instances, of which only the ratios
 //! matter.
 
 use super::schema::{Access, AccessKind, Index, Placement, Statement, Table, Workload};

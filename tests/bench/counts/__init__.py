@@ -1,0 +1,1 @@
+"""The instructions, system calls, messages and syncs per transaction, beside their budgets."""
