@@ -36,6 +36,8 @@ pub struct Run {
     /// as a successful read-only transaction.
     observed: RefCell<History>,
     errors: RefCell<ErrorCounts>,
+    /// The number of queries in the requests that have succeeded.
+    pub queries: Cell<u64>,
     is_stopping: Cell<bool>,
     next_process: Cell<i64>,
     clients: RefCell<Vec<JoinHandle<()>>>,
@@ -52,6 +54,7 @@ impl Run {
             history: RefCell::new(History::new()),
             observed: RefCell::new(History::new()),
             errors: RefCell::default(),
+            queries: Cell::new(0),
             is_stopping: Cell::new(false),
             next_process: Cell::new(0),
             clients: RefCell::default(),
@@ -86,7 +89,11 @@ impl Run {
                 }
                 continue;
             };
-            let request = self.requests.borrow_mut().next_request();
+            let request = if self.options.mirrors {
+                self.requests.borrow_mut().next_of_mostly_reads()
+            } else {
+                self.requests.borrow_mut().next_request()
+            };
             if self.perform(&open, process, &request).await == Outcome::Info {
                 process = self.new_process();
             }
@@ -110,7 +117,10 @@ impl Run {
         let observed_id = (self.workload == Workload::ListAppend)
             .then(|| request.invoke(&mut self.observed.borrow_mut(), process, self.now_ns()));
         let (outcome, reply) = match session.request(request, self.options).await {
-            Ok(reply) => (Outcome::Ok, reply),
+            Ok(reply) => {
+                self.queries.set(self.queries.get() + request.queries());
+                (Outcome::Ok, reply)
+            }
             Err(failure) => {
                 let may_have_committed = session.may_have_committed() && !request.is_read();
                 (self.record_failure(&failure, may_have_committed), Reply::Done)

@@ -102,9 +102,14 @@ async fn wait_for_all_online(cluster: &Cluster, until: Instant) -> Result<(), St
 }
 
 /// Enables bucket rebalancing in short bursts, pausing for `length / REBALANCE_PERIODS` after each,
-/// where `length` is the duration of the run. Never returns. The admin sockets in the node
-/// directories `node_dirs` are used in rotation.
-pub async fn rebalance_in_bursts(node_dirs: Vec<PathBuf>, length: Duration) -> Infallible {
+/// where `length` is the duration of the run. Starts after `delay`, and never returns. The admin
+/// sockets in the node directories `node_dirs` are used in rotation.
+pub async fn rebalance_in_bursts(
+    node_dirs: Vec<PathBuf>,
+    delay: Duration,
+    length: Duration,
+) -> Infallible {
+    sleep(delay).await;
     for folder in node_dirs.iter().cycle() {
         for enabled in [true, false] {
             // Ignore errors from a node that is down, since the next period uses another node.

@@ -17,6 +17,7 @@ mod cluster;
 mod disks;
 mod faults;
 pub mod measure;
+mod mirrors;
 mod namespaces;
 mod network;
 mod node;
@@ -37,7 +38,7 @@ use tokio::task::LocalSet;
 
 use clients::Run;
 use cluster::{Cluster, ClusterConfig};
-use network::NetworkKind;
+use network::{NetworkKind, instance_address};
 use node::Executables;
 use report::Report;
 use session::{Isolation, Placement, ReadPreference, SqlOptions};
@@ -71,6 +72,11 @@ pub struct Arguments {
     /// the machine, and share the port to which the clients connect.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=64))]
     cores: u16,
+    /// Make most requests read, and have idle instances serve them from mirrors. Buckets then move
+    /// only in the last quarter of the run, because that ends a mirror. The run fails if mirrors
+    /// serve less than a third of the queries. Needs --cores of at least 2.
+    #[arg(long, conflicts_with = "read_preference")]
+    mirrors: bool,
     /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is
     /// smaller.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=9))]
@@ -140,8 +146,8 @@ impl Arguments {
     }
 
     fn sql_options(&self) -> SqlOptions {
-        let Arguments { isolation, read_preference, global_tables, placement, .. } = *self;
-        SqlOptions { isolation, read_preference, global_tables, placement }
+        let Arguments { isolation, read_preference, global_tables, placement, mirrors, .. } = *self;
+        SqlOptions { isolation, read_preference, global_tables, placement, mirrors }
     }
 }
 
@@ -166,6 +172,9 @@ fn fault(name: &str) -> Result<FaultKind, String> {
 /// Runs the test and prints a report for each run. Returns whether every history was valid and the
 /// cluster recovered each time.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
+    if arguments.mirrors && arguments.cores == 1 {
+        return Err("--mirrors requires --cores of at least 2".to_owned());
+    }
     let network = arguments.network()?;
     let old = find_basalt(arguments.basalt.as_deref())?;
     let basalt = Executables { old, new: arguments.upgrade_to.clone() };
@@ -279,17 +288,22 @@ async fn run_once(
     let server_dirs = cluster.servers().map(|node| node.folder.clone()).collect();
     let (changes_schema, ddl_round) =
         (arguments.nemesis.contains(&FaultKind::Upgrade), Cell::new(0));
+    let still_time = if arguments.mirrors { length * 3 / 4 } else { Duration::ZERO };
+    let (may_mirror, mirror_reads) = (arguments.cores > 1, Cell::new(0));
+    let ports = |first| (0..arguments.cores).map(move |number| instance_address(first, number));
+    let metrics = cluster.servers().flat_map(|node| ports(node.http)).collect();
     let is_interrupted = tokio::select! {
         biased;
         () = signals.next() => {
             eprintln!("interrupted; stopping early");
             true
         }
-        never = faults::rebalance_in_bursts(node_dirs, length) => match never {},
+        never = faults::rebalance_in_bursts(node_dirs, still_time, length) => match never {},
+        never = mirrors::count_reads(metrics, &mirror_reads), if may_mirror => match never {},
         never = schema_changes::run(server_dirs, &ddl_round), if changes_schema => match never {},
         () = faults::run_schedule(&mut episodes, &mut cluster, &run, length) => false,
     };
-    let length = run.now();
+    let (length, queries) = (run.now(), run.queries.get());
     let unavailable = tokio::select! {
         biased;
         () = signals.next() => return Err("interrupted".into()),
@@ -299,6 +313,9 @@ async fn run_once(
     let mut failures = [cluster.crashes(), unavailable].concat();
     if changes_schema {
         failures.extend(schema_changes::check(&cluster, ddl_round.get()).await.err());
+    }
+    if arguments.mirrors && mirror_reads.get() < queries / 3 {
+        failures.push("mirrors have served less than a third of the queries".to_owned());
     }
     let (history, errors) = run.take_history();
     episodes.retain(|episode| episode.begins < length);
@@ -315,6 +332,7 @@ async fn run_once(
         observed: run.take_observed(),
         errors,
         buckets,
+        mirror_reads: may_mirror.then_some((mirror_reads.get(), queries)),
         packets: cluster.network.packets(),
         failures,
         has_disks,
@@ -347,6 +365,9 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     let placement = arguments.placement.to_possible_value();
     if let Some(placement) = placement.filter(|_| arguments.placement != Placement::Sharded) {
         command += &format!(" --placement {}", placement.get_name());
+    }
+    if arguments.mirrors {
+        command += " --mirrors";
     }
     if arguments.global_tables {
         command += " --global-tables";

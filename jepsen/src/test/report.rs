@@ -42,6 +42,9 @@ pub struct Report {
     pub errors: ErrorCounts,
     /// The final bucket count of each replica set, formatted for printing.
     pub buckets: String,
+    /// The queries that mirrors have served, and those of all successful requests. It is `None` if
+    /// each process has one instance.
+    pub mirror_reads: Option<(u64, u64)>,
     /// The numbers of forwarded and dropped packets, or `None` without network namespaces.
     pub packets: Option<String>,
     /// Failures that are independent of the history, such as crashed or unresponsive nodes.
@@ -151,6 +154,10 @@ impl Report {
             self.buckets,
             self.repeat_command,
         );
+        if let Some((served, all)) = self.mirror_reads {
+            let percent = 100 * served / all.max(1);
+            text += &format!("mirrors      served {served} of about {all} queries ({percent}%)\n");
+        }
         if let Some(packets) = &self.packets {
             text += &format!("packets      {packets}\n");
         }

@@ -67,6 +67,8 @@ pub struct SqlOptions {
     pub read_preference: ReadPreference,
     /// Whether each table has a global twin, which stores every third key.
     pub global_tables: bool,
+    /// Whether most requests only read, and idle instances mirror the rows after any read.
+    pub mirrors: bool,
 }
 
 impl SqlOptions {
@@ -198,8 +200,11 @@ impl Session {
             // A single statement runs in autocommit mode.
             Request::Lists(steps) if steps.len() == 1 => self.lists(steps, options).await,
             Request::Lists(steps) => {
-                // Followers serve only the transactions that are declared read-only.
-                let is_read_only = options.read_preference != ReadPreference::Leader
+                // Followers serve only the transactions that are declared read-only. Mirrors serve
+                // both kinds, unless a query has learned to reserve its rows.
+                let is_declared = options.read_preference != ReadPreference::Leader
+                    || options.mirrors && steps.len() > 2;
+                let is_read_only = is_declared
                     && steps.iter().all(|step| matches!(step, ListStep::Read { .. }));
                 let begin = if is_read_only { "BEGIN READ ONLY" } else { "BEGIN" };
                 self.transaction(begin, self.lists(steps, options)).await
@@ -340,6 +345,9 @@ pub async fn create_tables(
     }
     let preference = options.read_preference.name();
     superuser.execute(&format!("ALTER USER {USER} SET read_preference = '{preference}'")).await?;
+    if options.mirrors {
+        superuser.execute("ALTER SYSTEM SET mirror_load_min = 0").await?;
+    }
     if options.placement == Placement::Sharded {
         superuser.execute("ALTER SYSTEM SET default_placement = sharded").await?;
     }

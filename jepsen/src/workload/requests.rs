@@ -69,6 +69,19 @@ pub enum Reply {
     Elements(Vec<i64>),
 }
 
+impl Request {
+    /// Returns the number of queries with which a client executes the request.
+    pub fn queries(&self) -> u64 {
+        match self {
+            Request::Lists(steps) => {
+                steps.iter().filter(|step| matches!(step, ListStep::Read { .. })).count() as u64
+            }
+            Request::Transfer { .. } => 1,
+            other => u64::from(other.is_read()),
+        }
+    }
+}
+
 /// An infinite, deterministic sequence of requests, shared by all clients.
 pub struct RequestGenerator {
     workload: Workload,
@@ -84,6 +97,23 @@ impl RequestGenerator {
         let keys = (0..KEYS as i64).map(|key| (key, 0)).collect();
         let rng = SeededRng::new(seed);
         RequestGenerator { workload, rng, keys, next_key: KEYS as i64, next_element: 0 }
+    }
+
+    /// Like [`RequestGenerator::next_request`], but at least four of five requests only read.
+    pub fn next_of_mostly_reads(&mut self) -> Request {
+        if self.rng.chance(0.2) {
+            return self.next_request();
+        }
+        match self.workload {
+            Workload::Register => Request::Read { key: self.keys[self.rng.below(KEYS)].0 },
+            Workload::ListAppend => {
+                let count = 1 + self.rng.below(STEPS_MAX);
+                let keys = (0..count).map(|_| self.keys[self.rng.below(KEYS)].0);
+                Request::Lists(keys.map(|key| ListStep::Read { key }).collect())
+            }
+            Workload::Bank => Request::ReadBalances,
+            Workload::Set => Request::ReadSet,
+        }
     }
 
     pub fn next_request(&mut self) -> Request {
