@@ -585,6 +585,11 @@ impl<E: Engine> Session<E> {
         let ended = if words == "COMMIT" && state != Some(BlockState::Failed) {
             self.commit().await?
         } else {
+            // Many drivers end every block that has only read in this way. Its queries would
+            // otherwise reserve their rows on the leader forever after one block that has written.
+            if state == Some(BlockState::Open) {
+                self.learn_from_commit();
+            }
             self.roll_back();
             tag("ROLLBACK")
         };
