@@ -3,8 +3,10 @@
 //! A statement costs least on the leader of its rows, so the first session of a home goes there.
 //! Further ones are shared evenly with the cores that have no home of their own. These take over
 //! the sockets and the protocol, and once they have a [mirror](crate::follower::mirror), the reads.
+//! A follower of the home gets no sessions while its process has such a core, because it would
+//! forward all their reads.
 
-use basalt_base::{DatabaseId, InstanceId};
+use basalt_base::{DatabaseId, GroupId, InstanceId};
 use basalt_pgwire::Startup;
 use basalt_runtime::PeerAddr;
 
@@ -38,8 +40,8 @@ impl State {
     /// Returns the one of the neighbors in `clients` that should serve the session of `startup`, or
     /// `None` for this instance.
     ///
-    /// If the leader that has all rows of the session's database is in the process, that is this
-    /// leader or an instance that relieves it. Otherwise the online instances take turns.
+    /// If one replica set has all rows of the session's database, that is its leader or an instance
+    /// that relieves it. Otherwise, or if the process has neither, the online instances take turns.
     pub fn assign_session(&self, startup: &Startup, clients: &ProcessClients) -> Option<PeerAddr> {
         // A shard-aware driver has chosen this instance.
         if startup.settings.iter().any(|(name, _)| EXACT_INSTANCE_SETTINGS.contains(&&**name)) {
@@ -54,27 +56,29 @@ impl State {
         });
         let own = Candidate { id: self.env.instance_id(), address: None, sessions: clients.own };
         let candidates: Vec<Candidate<'_>> = neighbors.chain([own]).collect();
-        let leader = home_leader(&self.replicas, database)
-            .and_then(|id| candidates.iter().copied().find(|candidate| candidate.id == id));
-        let Some(leader) = leader else {
-            return candidates[clients.assigned % candidates.len()].address.cloned();
+        let in_turn = candidates[clients.assigned % candidates.len()];
+        let Some(owner) = owner_of_rows(&self.replicas, database) else {
+            return in_turn.address.cloned();
         };
+        let member = |id| candidates.iter().copied().find(|candidate| candidate.id == id);
+        let leader = self.replicas.leader_of(owner).and_then(member);
         if startup.is_replication {
-            return leader.address.cloned();
+            return leader.unwrap_or(in_turn).address.cloned();
         }
         let homes = self.replicas.ring.as_ref()?.homes().keys();
-        let busy: Vec<InstanceId> = homes
+        let mut busy: Vec<InstanceId> = homes
             .filter_map(|home| self.replicas.leader_of(self.replicas.home_owner(*home)?))
             .collect();
-        let idle = candidates.into_iter().filter(|candidate| !busy.contains(&candidate.id));
+        busy.extend(ring.members(owner).map(|member| member.id));
+        let idle = candidates.iter().copied().filter(|candidate| !busy.contains(&candidate.id));
         // Of equally busy instances, the first is chosen.
-        let least = [leader].into_iter().chain(idle).min_by_key(|candidate| candidate.sessions);
-        least?.address.cloned()
+        let least = leader.into_iter().chain(idle).min_by_key(|candidate| candidate.sessions);
+        least.unwrap_or(in_turn).address.cloned()
     }
 }
 
-/// Returns the leader of the replica set that has or will have all rows of `database`, if any.
-fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> {
+/// Returns the replica set that has or will have all rows of `database`, if any.
+fn owner_of_rows(replicas: &Replicas, database: DatabaseId) -> Option<GroupId> {
     let ring = &replicas.ring.as_ref()?.state;
     // A pool can connect before the first table is created, and stay indefinitely.
     let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
@@ -82,12 +86,11 @@ fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> 
     let future_home = future_home.filter(|_| is_empty && ring.uses_homes());
     // The home's leader has a copy of the global tables.
     let mut tables = ring.catalog.databases.objects(database).tables.stored();
-    let owner = replicas.sole_owner(database).or_else(|| match future_home {
+    replicas.sole_owner(database).or_else(|| match future_home {
         Some(home) => replicas.bucket_map.sole_owner_of(home),
         None if tables.all(|table| table.is_at_home() || table.is_global()) => {
             replicas.home_owner(database)
         }
         None => None,
-    });
-    replicas.leader_of(owner?)
+    })
 }

@@ -4,12 +4,14 @@
 //! The later statements are unknown, and only leaders can run some of them. The leaders therefore
 //! take a global snapshot, which followers copy. A session that allows stale reads must not depend
 //! on a leader, so it opens an [exclusive](SnapshotKind::Exclusive) snapshot instead where it can.
+//! A [mirror](super::mirror) can hand its transactions over, so it takes their snapshots itself.
 
 use basalt_base::{GroupId, SqlResult};
 use basalt_exec::NullSink;
 use basalt_session::Call;
 use basalt_session::follower_reads::{FollowerPolicy, ReadPreference, SnapshotKind, Staleness};
 
+use super::mirror;
 use super::routing::{FollowerOutcome, FollowerRouter, snapshot_kind};
 use crate::query::route::Route;
 use crate::query::statement::Statement;
@@ -25,6 +27,11 @@ use crate::txn::snapshots::pending_snapshot;
 /// # Errors
 /// As [`pending_snapshot::take`].
 pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    let side_effects = SideEffects::default();
+    let statement = statement_of(call, &side_effects);
+    if mirror::reads::fix_snapshot(instance, statement, call.interrupt).await {
+        return Ok(());
+    }
     let policy = policy_for(&instance.borrow().replicas, call);
     let Some(policy) = policy else { return pending_snapshot::take(instance, call).await };
     let only_group = instance.borrow().replicas.bucket_map.sole_owner();
@@ -50,8 +57,7 @@ pub async fn take(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
             return pending_snapshot::take(instance, call).await;
         }
     }
-    let (side_effects, kind) = (SideEffects::default(), SnapshotKind::Copied);
-    let statement = statement_of(call, &side_effects);
+    let kind = SnapshotKind::Copied;
     // The policy applies to the global snapshot for as long as the router exists.
     let _router =
         FollowerRouter::with_policy(instance, call, statement, FollowerPolicy { kind, ..policy });

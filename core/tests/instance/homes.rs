@@ -296,7 +296,7 @@ fn a_growing_home_spreads_without_waiting_for_the_balancing_of_leaders() {
 
 /// Returns the number of sessions that each instance has once the second has assigned `count`
 /// clients of the default database, as if `instances` were one process.
-fn assign_sessions(world: &World, instances: &[usize], count: usize) -> [usize; 3] {
+pub(super) fn assign_sessions(world: &World, instances: &[usize], count: usize) -> Vec<usize> {
     let address = |at| {
         world.state(at, |state| {
             state.rpc.address_of(&state.replicas, state.env.instance_id()).unwrap()
@@ -311,13 +311,13 @@ fn assign_sessions(world: &World, instances: &[usize], count: usize) -> [usize; 
         settings: Vec::new(),
         is_replication: false,
     };
-    let mut sessions = [0; 3];
+    let mut sessions = vec![0; world.nodes.len()];
     for assigned in 1..=count {
         let others = instances.iter().filter(|at| **at != 1);
         let neighbors = others.map(|at| (address(*at), sessions[*at])).collect();
         let clients = basalt_core::ProcessClients { own: sessions[1], neighbors, assigned };
         let chosen = world.state(1, |state| state.assign_session(&startup, &clients));
-        sessions[(0..3).find(|at| Some(address(*at)) == chosen).unwrap_or(1)] += 1;
+        sessions[(0..world.nodes.len()).find(|at| Some(address(*at)) == chosen).unwrap_or(1)] += 1;
     }
     sessions
 }

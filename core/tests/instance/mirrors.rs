@@ -201,6 +201,34 @@ fn snapshot_on_the_mirror_moves_as_it_does_on_the_leader() {
 }
 
 #[test]
+fn first_query_without_a_table_fixes_the_snapshot_on_the_mirror() {
+    let mut world = with_mirror();
+    let read = "select '<' || karma || '>' from author where id = 1";
+    for mode in ["read only", "isolation level repeatable read"] {
+        for first in ["select set_config('app.user', 'ann', true)", "select karma_of(2)"] {
+            LEADER.expect(&mut world, "update author set karma = 0", "UPDATE 20");
+            READER.expect(&mut world, &format!("begin {mode}; {first}"), "SELECT 1");
+            LEADER.expect(&mut world, "update author set karma = 1", "UPDATE 20");
+            READER.expect_mirrored(&mut world, read, "<0>");
+            // The option sends the query to the leader, which adopts the snapshot.
+            let on_leader = format!("{read} option (forward = on)");
+            READER.expect(&mut world, &format!("{on_leader}; commit"), "<0>");
+        }
+    }
+    assert_eq!(metrics(&world, READER.at).mirror_handovers, 4);
+}
+
+#[test]
+fn query_returns_to_the_mirror_once_its_blocks_no_longer_write() {
+    let mut world = with_mirror();
+    let write = "update author set karma = 1 where id = 1";
+    READER.expect(&mut world, &format!("begin; {POINT}; {write}; commit"), "COMMIT");
+    let read = format!("begin; {POINT}; rollback");
+    READER.repeat(&mut world, &[&read], Duration::from_millis(300));
+    READER.expect_mirrored(&mut world, &read, "ROLLBACK");
+}
+
+#[test]
 fn mirror_gives_up_its_memory_without_failing_a_transaction_or_a_cursor() {
     let mut world = with_mirror();
     READER.expect_mirrored(&mut world, &format!("begin; {POINT}"), "SELECT 1");
@@ -293,4 +321,13 @@ fn idle_instance_mirrors_the_follower_in_its_process() {
         promote(&mut world, karma % 3);
     }
     assert_eq!(metrics(&world, reader.at).mirrors_built, 1);
+}
+
+#[test]
+fn sessions_on_a_follower_machine_go_to_the_core_that_can_mirror() {
+    let mut world = cluster(&["a", "b", "c", "a", "b", "c"], 3);
+    let command = Control::Promote { instance: "default_1_1".to_owned() };
+    ask(&mut world, Body::Control { request: 1, command }).unwrap();
+    world.run(Duration::from_secs(4));
+    assert_eq!(super::homes::assign_sessions(&world, &[1, 4], 6), [0, 0, 0, 0, 6, 0]);
 }

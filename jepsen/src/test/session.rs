@@ -204,8 +204,8 @@ impl Session {
                 // both kinds, unless a query has learned to reserve its rows.
                 let is_declared = options.read_preference != ReadPreference::Leader
                     || options.mirrors && steps.len() > 2;
-                let is_read_only = is_declared
-                    && steps.iter().all(|step| matches!(step, ListStep::Read { .. }));
+                let is_read_only =
+                    is_declared && steps.iter().all(|step| matches!(step, ListStep::Read { .. }));
                 let begin = if is_read_only { "BEGIN READ ONLY" } else { "BEGIN" };
                 self.transaction(begin, self.lists(steps, options)).await
             }

@@ -274,6 +274,42 @@ pub async fn confirm(instance: &InstanceHandle, arrival: Arrival, interrupt: &In
     unless_interrupted(interrupt, confirmed).await;
 }
 
+/// Takes on the mirror the snapshot that `statement` [needs](crate::txn::snapshots::pending_snapshot)
+/// although it may read no table. Returns `false` if the leaders must take it.
+pub async fn fix_snapshot(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    interrupt: &Interrupt,
+) -> bool {
+    let (context, effects) = (statement.context, &statement.prepared.access.effects);
+    let Some(transaction) = statement.serializable_transaction() else { return false };
+    // A later statement may read any table of the database.
+    let mirrored_owner = |state: &State| {
+        let group = state.replicas.following_mirror()?.group.id();
+        let has_all = state.replicas.sole_owner(context.database) == Some(group);
+        (has_all && state.has_mirror_for(context)).then_some(group)
+    };
+    if effects.exports_snapshot
+        || effects.fixes_snapshot
+        || transaction.past().is_some()
+        || mirrored_owner(&instance.borrow()).is_none()
+    {
+        return false;
+    }
+    let arrival = instance.borrow().arrive_at_mirror(context);
+    confirm(instance, arrival, interrupt).await;
+    let state = &mut *instance.borrow_mut();
+    let Some(group) = mirrored_owner(state) else { return false };
+    if state.mirror_snapshot(statement, arrival).is_none() {
+        return false;
+    }
+    basalt_runtime::sometimes!("mirror: fixes a snapshot before the first read");
+    transaction.record_mirror_read(group);
+    // Only the snapshot of a completed statement is kept.
+    transaction.next_statement();
+    true
+}
+
 /// Runs `statement` on the mirror if it can, and sends its result to `rows`. Otherwise returns
 /// `None`, after handing over its transaction if the statement needs a leader.
 ///
