@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import USER, Cluster
 from tests.harness.process import run
 
 pytestmark = pytest.mark.needs("pgbench")
@@ -15,10 +15,19 @@ pytestmark = pytest.mark.needs("pgbench")
 READ_AND_WRITE_BACK = """\
 \\set id random(1, 10)
 BEGIN;
-SELECT v FROM counter WHERE id = :id \\gset
+{read} \\gset
 UPDATE counter SET v = :v + 1 WHERE id = :id;
 END;
 """
+# Each read has its number of transactions per client, of which less than one may fail.
+READS = {
+    "row": ("SELECT v FROM counter WHERE id = :id", 1000),
+    "range": (
+        "SELECT sum(v), min(v) FILTER (WHERE id = :id) AS v FROM counter"
+        " WHERE id BETWEEN :id - 1 AND :id + 1",
+        100,
+    ),
+}
 TOTALS = """
 SELECT count(*), sum(delta) = ALL (ARRAY[
     (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(bbalance) FROM pgbench_branches)])
@@ -55,14 +64,38 @@ def test_kill_of_the_leader_fails_no_transaction(cluster):
 @pytest.mark.parametrize("replica_sets", [1, 3])
 def test_contested_rows_lose_no_update(replica_sets, tmp_path):
     script = tmp_path / "increment.sql"
-    script.write_text(READ_AND_WRITE_BACK)
     with Cluster(replica_sets, factor=1) as cluster:
         cluster.wait_balanced()
         url = cluster.nodes[0].url()
         with psycopg.connect(url, autocommit=True) as conn:
             conn.execute("CREATE TABLE counter (id int PRIMARY KEY, v int)")
             conn.execute("INSERT INTO counter SELECT g, 0 FROM generate_series(1, 10) g")
-            committed, failed = pgbench(url, "-f", script, "-c", "8", "-t", "1000")
-            assert conn.execute("SELECT sum(v) FROM counter").fetchone() == (committed,)
-        # Only the first transactions, from which the instance learns, can fail.
-        assert failed < 8
+            for name, (read, count) in READS.items():
+                conn.execute("UPDATE counter SET v = 0")
+                script.write_text(READ_AND_WRITE_BACK.format(read=read))
+                committed, failed = pgbench(url, "-f", script, "-c", "8", "-t", str(count))
+                print(f"{name}: {committed} committed, {failed} failed")
+                assert conn.execute("SELECT sum(v) FROM counter").fetchone() == (committed,)
+                # Only the first transactions, from which the instance learns, can fail.
+                assert failed < 8
+
+
+def test_conflict_names_its_table_in_another_database(cluster):
+    node = cluster.leader()
+    node.admin(f"CREATE DATABASE shop OWNER {USER};")
+    with (
+        psycopg.connect(node.url(), dbname="shop") as first,
+        psycopg.connect(node.url(), dbname="shop", autocommit=True) as second,
+        psycopg.connect(node.url(), autocommit=True) as viewer,
+    ):
+        second.execute("CREATE DOMAIN amount AS int CHECK (VALUE >= 0)")
+        second.execute("CREATE TABLE stock AS SELECT 1::amount AS n")
+        first.execute("SELECT n > 0 FROM stock")
+        # The check of a parameter's domain does not prevent the replay.
+        (domain,) = second.execute("SELECT 'amount'::regtype::oid").fetchone()
+        first.pgconn.exec_params(b"SELECT $1", [b"1"], [domain])
+        second.execute("UPDATE stock SET n = 2")
+        first.execute("UPDATE stock SET n = n - 1")
+        first.commit()
+        conflicts = viewer.execute("SELECT relname, replays FROM basalt_stat_conflicts").fetchall()
+        assert conflicts == [("stock", 1)]

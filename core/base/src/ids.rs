@@ -98,8 +98,28 @@ id!(
 pub struct TransactionId {
     /// The instance to which the client is connected.
     pub instance: InstanceId,
-    /// A per-instance counter that starts at a random value in each incarnation.
+    /// A per-instance counter that starts at a random value below 2^63 in each incarnation. The
+    /// highest bit is set in the ID of a [replay](TransactionId::successor).
     pub number: u64,
+}
+
+impl TransactionId {
+    /// The number of low bits that a transaction shares with its replays. The counter follows a
+    /// clock in microseconds, and needs nine years to repeat them.
+    const SHARED_BITS: u32 = 48;
+
+    /// Returns the ID under which this transaction is replayed. `txid_current()` is derived from
+    /// the low bits, and so stays the same.
+    #[must_use]
+    pub fn successor(self) -> TransactionId {
+        TransactionId { number: self.number.wrapping_add(1 << Self::SHARED_BITS) | 1 << 63, ..self }
+    }
+
+    /// Returns whether both IDs belong to attempts of the same transaction.
+    pub fn is_attempt_of(self, other: TransactionId) -> bool {
+        self.instance == other.instance
+            && (self.number ^ other.number).trailing_zeros() >= Self::SHARED_BITS
+    }
 }
 
 impl InstanceId {

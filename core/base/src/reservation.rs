@@ -58,7 +58,7 @@ impl BitAnd for TableFilter {
 pub struct Reservation {
     /// The tables whose reads are reserved.
     pub tables: TableFilter,
-    /// The time after which the reservation lapses.
+    /// The time for which the transaction may be idle while another waits for the reservation.
     pub hold_ms: NonZeroU16,
     /// The time for which the statement may queue after other reservations.
     pub wait_ms: u16,
@@ -66,7 +66,9 @@ pub struct Reservation {
 
 impl Reservation {
     /// The longest time for which reservations delay a writer.
-    pub const HOLD_MS_MAX: u16 = 1_000;
+    pub const WRITE_DELAY_MS_MAX: u16 = 1_000;
+    /// The longest time for which an idle transaction delays a reader.
+    pub const HOLD_MS_MAX: u16 = 4_000;
     /// The longest time for which a reader queues.
     pub const WAIT_MS_MAX: u16 = 10_000;
 

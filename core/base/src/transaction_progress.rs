@@ -2,6 +2,7 @@
 
 use crate::codec::{CodecResult, FormatVersion, Reader, Writer};
 use crate::encode::{Wire, wire_struct};
+use crate::error::{SqlError, SqlState};
 use crate::ids::TransactionId;
 use crate::reservation::Reservation;
 
@@ -48,6 +49,16 @@ pub struct TransactionProgress {
     pub keeps_snapshot: bool,
     /// The terms on which the statement reserves its reads, if it does. Since format 5.
     pub reservation: Option<Reservation>,
+    /// Whether the transaction is committing, and will be replayed after a conflict. Since format 5.
+    pub may_be_replayed: bool,
+}
+
+impl TransactionProgress {
+    /// Returns whether the transaction keeps its row locks after its commit has failed with `error`.
+    /// Its session must then restart it or roll it back.
+    pub fn outlasts(&self, error: &SqlError) -> bool {
+        self.may_be_replayed && error.state == SqlState::SerializationFailure
+    }
 }
 
 /// The snapshot that a statement reads. It is an earlier one if the statement is a part of another.
@@ -96,6 +107,7 @@ impl Wire for TransactionProgress {
         Some(self.snapshot).filter(|snapshot| *snapshot != SnapshotRef::NEWEST).write(w);
         w.field_since(FormatVersion(4), &self.keeps_snapshot);
         w.field_since(FormatVersion(5), &self.reservation);
+        w.field_since(FormatVersion(5), &self.may_be_replayed);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
@@ -115,6 +127,7 @@ impl Wire for TransactionProgress {
             snapshot: Option::read(r)?.unwrap_or(SnapshotRef::NEWEST),
             keeps_snapshot: r.field_since(FormatVersion(4))?,
             reservation: r.field_since(FormatVersion(5))?,
+            may_be_replayed: r.field_since(FormatVersion(5))?,
         })
     }
 }

@@ -16,6 +16,7 @@ use crate::engine::{Engine, Interrupt, LockReleaseScope, Notice, Tag};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::producer::{Owner, Query};
+use crate::replay::journal::Obstacle;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 use crate::row_handles;
 use crate::runner::{self, Caller, Frontend};
@@ -219,8 +220,11 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
     ) -> SqlResult<()> {
         self.session.check_may_run(prepared)?;
         let Session { client, engine, context, settings, .. } = &mut *self.session;
+        let before = context.transaction.as_ref().map_or(0, |own| own.completed_statements());
         let execution = execution(context, settings, prepared, params, self.formats);
-        execution::collect(client, &**engine, execution, rows).await?;
+        let collected = execution::collect(client, &**engine, execution, rows).await;
+        client.journal.record_collection(context, prepared, before);
+        collected?;
         self.session.queue_channel_actions().await
     }
 
@@ -230,6 +234,10 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
         params: &[Datum],
     ) -> SqlResult<CursorRows> {
         self.session.check_may_run(prepared)?;
+        // The plan of a cursor that is opened again does not correspond to its text.
+        if prepared.procedural.is_some() {
+            self.session.client.journal.give_up(Obstacle::Cursor);
+        }
         self.session
             .materialize(prepared, params, BINARY, usize::MAX)
             .await

@@ -305,6 +305,19 @@ impl Cursors {
         }
     }
 
+    /// Removes and returns the cursors, so that a replay neither moves nor closes them. Closes the
+    /// ones that the failed statement has opened, which are those since `mark`.
+    pub(crate) fn set_aside(&mut self, mark: u64) -> Cursors {
+        let mut by_name = std::mem::take(&mut self.by_name);
+        by_name.retain(|_, cursor| cursor.is_committed || cursor.serial < mark);
+        Cursors { by_name, ..*self }
+    }
+
+    /// Undoes [`Cursors::set_aside`].
+    pub(crate) fn restore(&mut self, cursors: Cursors) {
+        (self.by_name, self.savepoints) = (cursors.by_name, cursors.savepoints);
+    }
+
     /// Returns the cursor's query and result format.
     pub fn query(&self, name: &str) -> SqlResult<(Arc<Prepared>, Format)> {
         let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;

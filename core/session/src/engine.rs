@@ -341,10 +341,8 @@ pub trait Engine: StatementEngine + Authenticator {
         restart: Restart,
         interrupt: &Interrupt,
     ) -> impl Future<Output = Rc<Transaction>> {
-        let _ = interrupt;
-        if restart != Restart::AfterCommit {
-            self.roll_back(failed);
-        }
+        let _ = (restart, interrupt);
+        self.roll_back(failed);
         async { self.begin() }
     }
 
@@ -508,15 +506,12 @@ pub trait Engine: StatementEngine + Authenticator {
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
 }
 
-/// The state in which a transaction is replayed.
+/// The fate of a transaction's row locks when it is replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restart {
-    /// It is open, and should keep its row locks.
     KeepingLocks,
-    /// It is open, and its row locks may be the cause of its failure.
+    /// The locks may be the cause of its failure.
     ReleasingLocks,
-    /// Its commit has failed, and has ended it.
-    AfterCommit,
 }
 
 /// A serialization failure or a deadlock of a client's statement.

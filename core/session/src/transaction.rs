@@ -104,6 +104,8 @@ pub struct Transaction {
     past: OnceCell<Box<PastSnapshot>>,
     /// Whether its leaders may still have the row locks of an earlier attempt.
     is_restarted: Cell<bool>,
+    /// Whether it is committing, and its session will replay it after a conflict.
+    may_be_replayed: Cell<bool>,
     /// The guard of a shared snapshot that the transaction has exported, and may since have left.
     exported_guard: RefCell<Option<Rc<Resolver<()>>>>,
     /// The positions of the leaders before the instant at which consistent reads were current.
@@ -179,7 +181,7 @@ pub struct Transaction {
     /// acquisition of a session-level advisory lock.
     pub lasting_calls: Cell<u64>,
     pub draws: RefCell<Draws>,
-    /// Whether all leaders understand reservations.
+    /// Whether all leaders understand reservations and restarts.
     pub may_reserve: Cell<bool>,
     /// The terms on which the running client statement reserves its reads, if it does.
     reservation: Cell<Option<Reservation>>,
@@ -259,6 +261,7 @@ impl Transaction {
             shared_snapshot: RefCell::default(),
             past: OnceCell::new(),
             is_restarted: Cell::new(false),
+            may_be_replayed: Cell::new(false),
             exported_guard: RefCell::default(),
             horizon: RefCell::default(),
             last_report: Cell::default(),
@@ -349,6 +352,7 @@ impl Transaction {
             snapshot: self.snapshot.get(),
             keeps_snapshot: self.keeps_snapshot.get(),
             reservation: self.reservation.get(),
+            may_be_replayed: self.may_be_replayed.get(),
         }
     }
 

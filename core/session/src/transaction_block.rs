@@ -256,17 +256,20 @@ impl<E: Engine> Session<E> {
         }
         let mut replays = None;
         let mut committed = loop {
-            let mut attempt = self.begin_commit(replays.as_deref());
+            let (attempt, mut has_ended) = (self.begin_commit(replays.as_deref()), false);
             let mut committed = match self.client.journal.check_not_lost() {
                 Ok(()) => self.fire_deferred_triggers(true).await.map(|()| tag("COMMIT")),
                 Err(error) => Err(error),
             };
             if let (Ok(_), Some(block)) = (&committed, &self.block) {
                 self.time_transaction(false);
-                attempt.has_ended = true;
+                if self.client.journal.is_recording() {
+                    block.transaction.expect_replay();
+                }
                 let timeout = self.settings.borrow().timeouts().statement;
                 let (client, engine) = (&mut self.client, &*self.engine);
                 committed = execution::commit(client, engine, &block.transaction, timeout).await;
+                has_ended = !committed.as_ref().is_err_and(|error| block.transaction.outlasts(error));
             }
             let error = match committed {
                 Err(error) if is_conflict(&error) => {
@@ -279,7 +282,7 @@ impl<E: Engine> Session<E> {
                 done => break done,
             };
             // An unknown outcome must not be rolled back.
-            if !attempt.has_ended {
+            if !has_ended {
                 self.roll_back();
                 return Err(error);
             }
@@ -437,6 +440,9 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<Tag> {
         let utility = self.client.journal.begin_utility(stmt);
         let result = self.run_session_statement(stmt, prepared, params, formats).await;
+        if let SessionStmt::Declare { name, .. } = stmt {
+            self.client.journal.record_cursor(&self.context.routines.cursors.borrow(), name);
+        }
         if utility {
             self.client.journal.end_utility(&self.context, prepared, result.as_ref().err());
         }

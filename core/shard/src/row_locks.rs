@@ -870,12 +870,25 @@ impl RowLocks {
         }
     }
 
-    /// Keeps the locks of `transaction` until it ends, whatever it rolls back, and cancels its wait.
-    pub fn keep_until_end(&mut self, transaction: TransactionId) {
-        self.stop_waiting(transaction);
-        for (statement, _) in self.held.get_mut(&transaction).into_iter().flatten() {
-            *statement = 0;
+    /// Passes the locks of `failed` to `successor`, which must have none, and cancels its wait. No
+    /// rollback to a savepoint releases them. Releases the locks if they are too many for one turn.
+    pub fn hand_over(&mut self, failed: TransactionId, successor: TransactionId) {
+        assert_eq!(self.held_by(successor), 0, "{successor:?} has locks before it begins");
+        if self.held_by(failed) > RELEASES_PER_TURN {
+            return self.release(failed);
         }
+        self.stop_waiting(failed);
+        let Some(mut held) = self.held.remove(&failed) else { return };
+        for (statement, request) in &mut held {
+            *statement = 0;
+            let lock = self.rows.get_mut(&request.key).expect("a held row lock is in the table");
+            for grant in lock.first.iter_mut().chain(&mut lock.others) {
+                if grant.id == failed {
+                    grant.id = successor;
+                }
+            }
+        }
+        self.held.get_or_insert_with(successor, || held);
     }
 
     /// Returns the transactions whose locks conflict with a write of the row `key`.

@@ -60,6 +60,7 @@ mod read_committed;
 mod recording;
 mod reservation_table;
 mod reservations;
+mod restart;
 mod retained_snapshots;
 mod rollback;
 mod shared_snapshot;
@@ -630,8 +631,14 @@ impl Transactions {
     /// until [`Transactions::ended`]. `instance` is the local instance.
     pub fn begin(&mut self, instance: InstanceId) -> TransactionId {
         let id = self.next_id(instance);
-        self.begun.insert(id.number);
+        self.begin_as(id);
         id
+    }
+
+    /// Records that a local client's transaction `id` is open until [`Transactions::ended`].
+    #[inline]
+    pub fn begin_as(&mut self, id: TransactionId) {
+        self.begun.insert(id.number);
     }
 
     /// Records that a local client's transaction has ended.
@@ -711,26 +718,6 @@ impl Transactions {
         self.table_locks.release(id);
         self.release_reservation(id);
         open
-    }
-
-    /// Discards the reads and writes of the transaction of `progress`, which is about to be
-    /// replayed, but keeps its row locks until it ends. Ignores a delayed request.
-    pub fn restart(&mut self, shard: &mut ShardReplica, progress: TransactionProgress, now: Mono) {
-        let id = progress.id;
-        let term = shard.leader_term();
-        if !self
-            .open
-            .get(&id)
-            .is_some_and(|open| open.term == term && open.attempt < progress.attempt)
-        {
-            return;
-        }
-        assert!(shard.ledger.transaction(id).is_none(), "a prepared transaction is restarted");
-        let memory = self.discard(id).expect("the transaction is open").memory;
-        memory.shrink_to(self.locks.held_by(id) * LOCK_BYTES);
-        self.locks.keep_until_end(id);
-        let restarted = Box::new(OpenTransaction::new(shard, progress, now, memory));
-        self.open.get_or_insert_with(id, || restarted);
     }
 
     /// Closes the transactions that `may_close` accepts and whose session's memory is revoked.

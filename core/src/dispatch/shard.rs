@@ -154,8 +154,8 @@ pub async fn handle_request(
             commit::start_rollback(instance, transaction);
             Ok(None)
         }
-        ShardRequest::Restart { transaction } => {
-            commit::restart::restart_here(&mut instance.borrow_mut(), transaction);
+        ShardRequest::Restart { failed, successor } => {
+            commit::restart::restart_here(&mut instance.borrow_mut(), failed, successor);
             Ok(None)
         }
         ShardRequest::Unlock { transaction, number, mode, rows } => {
@@ -169,11 +169,14 @@ pub async fn handle_request(
         ShardRequest::DropGlobalTables => {
             boxed(|| migration::drop_global_tables(instance)).await.map(|()| None)
         }
-        ShardRequest::ListWaits => {
+        ShardRequest::ListWaits | ShardRequest::ListTurns => {
             let state = instance.borrow();
             let mut waits = state.transactions.locks.waits();
             waits.extend(state.transactions.table_locks.long_waits(state.env.now.mono));
             waits.extend(state.admission().handover_wait());
+            if matches!(request, ShardRequest::ListTurns) {
+                waits.extend(state.transactions.turn_waits());
+            }
             return ResponseKind::Waits(waits);
         }
         ShardRequest::AbortWaiter { transaction, wait } => {

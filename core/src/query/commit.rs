@@ -34,7 +34,8 @@ pub async fn commit_durably(
     }
 }
 
-/// Runs the deferred checks of a transaction, and commits it if they pass.
+/// Runs the deferred checks of a transaction, and commits it if they pass. The transaction has
+/// then ended, unless it [outlasts](Transaction::outlasts) the error.
 pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -44,11 +45,15 @@ pub async fn commit(
         && let Err(error) =
             wait::boxed(|| deferred_fk::check(instance, transaction, interrupt)).await
     {
-        roll_back(instance, transaction);
+        if !transaction.outlasts(&error) {
+            roll_back(instance, transaction);
+        }
         failed(error)
     } else {
         route_commit(instance, transaction, interrupt).await
     };
-    forget(instance, transaction);
+    if !outcome.result.as_ref().is_err_and(|error| transaction.outlasts(error)) {
+        forget(instance, transaction);
+    }
     outcome
 }

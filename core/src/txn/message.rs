@@ -60,8 +60,8 @@ pub enum ShardRequest {
     ApplyHeld { transaction: TransactionProgress, waiter: WaitingSession },
     /// Rolls back the statements that `transaction` no longer includes, and releases their locks.
     RollBackTo { transaction: TransactionProgress },
-    /// Discards the reads and writes of a transaction before its replay, but keeps its row locks.
-    Restart { transaction: TransactionProgress },
+    /// Passes the row locks of the transaction `failed` to the `successor` that replays it.
+    Restart { failed: TransactionId, successor: TransactionProgress },
     /// Releases the locks that the current statement has taken on the given rows. `number`
     /// increases with each such request of an attempt.
     Unlock { transaction: TransactionProgress, number: u64, mode: RowLock, rows: Vec<RowLocator> },
@@ -72,6 +72,8 @@ pub enum ShardRequest {
     DropGlobalTables,
     /// Returns the row lock waits at this leader, for deadlock detection.
     ListWaits,
+    /// Lists the same waits, and those for reservations.
+    ListTurns,
     /// Aborts a transaction's lock wait as a deadlock victim, if its current wait is still number
     /// `wait`.
     AbortWaiter { transaction: TransactionId, wait: u64 },
@@ -518,9 +520,13 @@ impl Wire for ShardRequest {
                 put!(w, 24, transaction, batch, on_conflict, then)
             }
             ShardRequest::RollBackTo { transaction } => put!(w, 11, transaction),
-            ShardRequest::Restart { transaction } => {
+            ShardRequest::Restart { failed, successor } => {
                 w.require(FormatVersion(5));
-                put!(w, 114, transaction)
+                put!(w, 114, failed, successor)
+            }
+            ShardRequest::ListTurns => {
+                w.require(FormatVersion(5));
+                put!(w, 141)
             }
             ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
@@ -679,8 +685,9 @@ impl Wire for ShardRequest {
             }
             11 => ShardRequest::RollBackTo { transaction: Wire::read(r)? },
             114 if r.format() >= FormatVersion(5) => {
-                ShardRequest::Restart { transaction: Wire::read(r)? }
+                ShardRequest::Restart { failed: Wire::read(r)?, successor: Wire::read(r)? }
             }
+            141 if r.format() >= FormatVersion(5) => ShardRequest::ListTurns,
             51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },

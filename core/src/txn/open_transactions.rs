@@ -198,7 +198,7 @@ impl State {
     /// Returns whether the statement of `progress` has waited for its turn on this leader. Its reads
     /// on other replica sets may then be outdated, so its coordinator must validate them.
     pub fn has_queued(&self, progress: TransactionProgress) -> bool {
-        self.transactions.queued_since(Locker::for_statement(progress)).is_some()
+        self.transactions.has_queued(Locker::for_statement(progress))
     }
 
     /// Aborts the open transactions of the sessions on the instance at `peer`.
@@ -238,7 +238,7 @@ impl State {
     ) -> (SqlResult<()>, Option<LogIndex>) {
         self.transactions.rollback_to_savepoint(progress);
         let done = self.validate_and_commit(progress, receipt);
-        self.transactions.close(progress.id);
+        self.transactions.end_commit(&progress, done.as_ref().err());
         match done {
             Ok(index) => (Ok(()), index),
             Err(error) => (Err(error), None),

@@ -220,16 +220,129 @@ fn an_answer_that_has_not_been_sent_is_replaced() {
 }
 
 #[test]
-fn a_block_with_a_cursor_says_why_it_is_not_replayed() {
+fn cursors_keep_their_positions_in_a_replay() {
+    on_both(|cluster| {
+        let fetch = |name: &str, row: u8| format!("a: fetch {name} => <{row}>");
+        cluster.run(&format!(
+            "{ROWS}
+             a: declare held cursor with hold for select '<' || generate_series(5, 7) || '>' => DECLARE
+             a: begin; savepoint s => SAVEPOINT
+             a: declare gone cursor for select 1; rollback to s => ROLLBACK
+             a: declare k cursor for select '<' || v / 10 || '>' from h order by id => DECLARE
+             {}
+             {}
+             a: savepoint t; rollback to t => ROLLBACK
+             {OVERWRITE}
+             a: update h set v = v + 1 where id = $2 => UPDATE 1
+             {}
+             a: fetch gone => 34000
+             a: rollback to t => ROLLBACK
+             a: commit => COMMIT
+             {}
+             c: select '<' || sum(replays) || '>' from basalt_stat_conflicts => <1>",
+            fetch("k", 1),
+            fetch("held", 5),
+            fetch("k", 2),
+            fetch("held", 6),
+        ));
+    });
+}
+
+#[test]
+fn a_replay_shows_no_cursor_that_has_changed() {
+    for (query, update, outcome) in [
+        ("select v from h where id = $1", "id = $2", "a different result: select v from h"),
+        ("select id from h where id = $2", "current of k", "40001"),
+        ("select v from h where id = $2 for update", "id = $2", "cursors cannot be repeated"),
+    ] {
+        Cluster::one_replica_set().run(&format!(
+            "{ROWS}
+             a: begin; {SIGN}
+             a: declare k cursor for {query}; fetch k => FETCH 1
+             a: update h set v = 0 where {update} => UPDATE 1
+             {OVERWRITE}
+             a: commit => {outcome}"
+        ));
+    }
+}
+
+#[test]
+fn a_block_with_copy_is_replayed() {
+    let send = |cluster: &mut Cluster, tag: &[u8], data: &str| {
+        let length = (4 + data.len() as u32).to_be_bytes();
+        cluster.world.send(cluster.at[0], A, [tag, &length[..], data.as_bytes()].concat());
+        cluster.world.run(Duration::from_millis(300));
+    };
+    let lines = |keys: std::ops::Range<u32>| keys.map(|key| format!("{key}\n")).collect::<String>();
     on_both(|cluster| {
         cluster.run(&format!(
             "{ROWS}
-             a: begin; declare k cursor for select 1; {SIGN}
-             a: update h set v = 0 where id = $2 => UPDATE 1
+             c: create table d (n serial primary key, k int) => CREATE
+             a: begin => BEGIN
+             a: copy (select sign(v) from h where id = $1) to stdout => COPY 1
+             a: copy d (k) from stdin => G"
+        ));
+        send(cluster, b"d", &lines(0..600));
+        cluster.run(OVERWRITE);
+        send(cluster, b"d", &lines(600..1000));
+        send(cluster, b"c", "");
+        cluster.run(&format!(
+            "a => COPY 1000
              {OVERWRITE}
-             a: commit => not replayed, because it has used a cursor"
+             a: commit => COMMIT
+             c: select '<' || concat_ws(' ', count(*), count(distinct k), max(k)) || '>' from d => <1000 1000 999>
+             c: select '<' || (sum(replays) > 0) || '>' from basalt_stat_conflicts => <true>
+             a: begin; copy (select v from h where id = $1) to stdout => COPY 1
+             a: delete from d => DELETE 1000
+             {OVERWRITE}
+             a: commit => 40001"
         ));
     });
+}
+
+#[test]
+fn a_commit_that_conflicts_keeps_its_claim() {
+    let claim = "select '<' || id || '>' from job order by id limit 1 for update skip locked";
+    // The second write adds a participant, and the third a deferred check.
+    for write in ["select 1", "insert into h values ($3, 0)", "insert into child values ($2)"] {
+        on_both(|cluster| {
+            let job = cluster.ids[1];
+            cluster.run(&format!(
+                "{ROWS}
+                 c: create table job (id int primary key, worker text) => CREATE
+                 c: create table child (id int references h deferrable initially deferred) => CREATE
+                 c: insert into job values ($2) => INSERT 0 1
+                 a: begin; select pg_sleep(0.1); {SIGN}
+                 a: select '<' || txid_current() || '>' => SELECT 1
+                 a: {claim} => <{job}>
+                 a: {write}; update job set worker = 'a' => UPDATE 1
+                 {OVERWRITE}
+                 b: update job set worker = worker || 'b' => ...
+                 a: commit => COMMIT
+                 b => UPDATE 1
+                 c: select '<' || worker || '>' from job => <ab>
+                 c: select '<' || sum(replays) || '>' from basalt_stat_conflicts where query ilike 'commit' => <1>"
+            ));
+        });
+    }
+}
+
+#[test]
+fn a_commit_that_is_not_replayed_releases_its_locks() {
+    for other in ["select 1", "select pg_advisory_lock(v) from h"] {
+        on_both(|cluster| {
+            cluster.run(&format!(
+                "{ROWS}
+                 a: begin; select v from h where id = $1; {other} => SELECT
+                 a: insert into h values ($3, 0); update h set v = 0 where id = $2 => UPDATE 1
+                 {OVERWRITE}
+                 b: update h set v = v + 1 where id = $2 => ...
+                 a: commit => 40001
+                 b => UPDATE 1
+                 c: VALUES_OF h => <11 21>"
+            ));
+        });
+    }
 }
 
 #[test]

@@ -97,14 +97,18 @@ fn readers_of_a_row_take_turns() {
 #[test]
 fn readers_of_a_range_take_turns() {
     on_both(|cluster| {
-        let (commits, errors) = increment(cluster, |row| {
+        let read = |row| {
             format!(
                 "select sum(v), '<' || min(v) filter (where id = {row}) || '>' from h \
                  where id between {row} - 1 and {row} + 1"
             )
-        });
-        println!("{commits} commits, {} errors", errors.len());
-        assert!(commits > 50 && errors.len() < CLIENTS as usize, "{commits}: {errors:?}");
+        };
+        // Only the first round can fail, from which the instances learn.
+        for errors_max in [CLIENTS as usize - 1, 0] {
+            let (commits, errors) = increment(cluster, read);
+            println!("{commits} commits, {} errors", errors.len());
+            assert!(commits > 50 && errors.len() <= errors_max, "{commits}: {errors:?}");
+        }
     });
 }
 
@@ -147,5 +151,77 @@ fn a_reservation_delays_a_writer_for_at_most_a_second() {
              b => UPDATE 1
              a: commit => COMMIT"
         ));
+    });
+}
+
+/// Teaches the instances of the clients `a` and `b` that `read` is followed by `write`.
+fn teach(cluster: &mut Cluster, read: &str, write: &str) {
+    for client in ["a", "b"] {
+        cluster.run(&format!("{client}: begin; {read} => SELECT\n {client}: {write}; commit => COMMIT"));
+    }
+}
+
+#[test]
+fn a_slow_transaction_keeps_its_reservation() {
+    on_both(|cluster| {
+        let (read, write) = ("VALUES_OF h where id = $1", "update h set v = v + 1 where id = $1");
+        cluster.run("c: insert into h values ($1, 10) => INSERT");
+        teach(cluster, read, write);
+        cluster.run(&format!("a: begin; {read} => <12>"));
+        cluster.world.run(Duration::from_secs(20));
+        cluster.run(&format!("b: begin => BEGIN\n b: {read} => ..."));
+        // The holder stays active for longer than it may be idle.
+        cluster.run(&"a: select v from h where id = $1 => SELECT\n b => ...\n".repeat(10));
+        cluster.run(&format!("a: {write}; commit => COMMIT\n b => <13>"));
+        cluster.run(&format!("a: begin => BEGIN\n a: {read} => ..."));
+        cluster.world.run(Duration::from_secs(4));
+        cluster.run("a => <13>\n a: commit => COMMIT\n b: commit => COMMIT");
+    });
+}
+
+#[test]
+fn a_locked_range_is_reserved_against_new_rows() {
+    on_both(|cluster| {
+        let read = "select v from h where v > 0 for update";
+        cluster.run("c: insert into h values ($1, 10) => INSERT");
+        teach(cluster, read, "select 1");
+        cluster.run(&format!(
+            "a: begin; {read} => SELECT 1
+             c: insert into h values ($2, 20) => ...
+             a: delete from h where id = $1; commit => COMMIT
+             c => INSERT 0 1"
+        ));
+    });
+}
+
+#[test]
+fn a_reservation_does_not_postpone_a_lock_timeout() {
+    on_both(|cluster| {
+        let (read, write) = ("VALUES_OF h where id = $1", "update h set v = v + 1 where id = $1");
+        cluster.run("c: insert into h values ($1, 10) => INSERT");
+        teach(cluster, read, write);
+        cluster.run(&format!(
+            "a: begin; {read}; {write} => UPDATE 1
+             c: set lock_timeout = 10; {write} => 55P03
+             a: commit => COMMIT"
+        ));
+    });
+}
+
+#[test]
+fn a_cycle_of_reservations_ends_at_once() {
+    on_both(|cluster| {
+        let read = |key: &str| format!("VALUES_OF h where id = {key}");
+        cluster.run("c: insert into h values ($1, 10), ($2, 20) => INSERT");
+        teach(cluster, &read("$1"), "update h set v = v + 1 where id = $1");
+        let (first, second) = (read("$1"), read("$2"));
+        cluster.run(&format!(
+            "a: begin; {first} => <12>
+             b: begin; {second} => <20>
+             a: {second} => ..."
+        ));
+        let sql = format!("select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from h where id = {}; commit", cluster.ids[0]);
+        cluster.world.query(cluster.at[1], ConnId(2), &sql);
+        cluster.run("b => COMMIT\n a => <20>\n a: commit => COMMIT");
     });
 }

@@ -53,8 +53,9 @@ use super::engine::{Engine, InterruptReason, Tag};
 use super::execution::{self, Execution, RowDestination};
 use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
+use crate::replay::journal::Obstacle;
 use crate::result_rows::ResultFormats;
-use crate::retry::{RetryPolicy, RetryScope};
+use crate::retry::{RetryPolicy, RetryScope, is_conflict};
 use crate::routines::CopyEvents;
 use crate::spooled_rows::SpooledRows;
 use batch::{BatchBuilder, CopyBatch};
@@ -106,6 +107,10 @@ impl<E: Engine> Session<E> {
             Copy::In(copy) => self.copy_in(copy).await,
             Copy::Out(copy) => self.copy_out(copy).await,
         };
+        // The error names a line of the input, which the journal does not have.
+        if is_from && rows.is_err() {
+            self.client.journal.give_up(Obstacle::Copy);
+        }
         self.copy_deadline = None;
         self.context.routines.copy.take();
         self.context.transaction.iter().for_each(|transaction| transaction.end_copy());
@@ -136,12 +141,14 @@ impl<E: Engine> Session<E> {
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicit();
-        let retained = self.retained_statements();
-        self.context.transaction.iter().for_each(|transaction| transaction.begin_copy(retained));
+        self.begin_batches();
         // With triggers, the batches count as one statement, which this one ends.
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
         let ending =
             self.plan(&ending, &[]).await.ok().filter(|ending| ending.procedural.is_some());
+        if ending.is_some() {
+            self.client.journal.give_up(Obstacle::Copy);
+        }
         self.context
             .routines
             .copy
@@ -388,13 +395,33 @@ impl<E: Engine> Session<E> {
         Ok(prepared)
     }
 
+    /// Runs one `INSERT` of a `COPY`. A conflict replays the block up to this statement, because the
+    /// client does not send its earlier input again.
     async fn run_insert(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
-        let formats = ResultFormats::default();
-        let execution = execution(&self.context, &self.settings, prepared, params, &formats);
-        let execution = Execution { timeout: self.remaining_timeout()?, ..execution };
-        let run =
-            execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
-        Ok(run?.rows.unwrap_or(0))
+        let (formats, mut replays) = (ResultFormats::default(), None);
+        self.client.journal.free_if_outgrown();
+        loop {
+            let attempt = self.begin_attempt(prepared, replays.as_deref());
+            let execution = execution(&self.context, &self.settings, prepared, params, &formats);
+            let execution = Execution { timeout: self.remaining_timeout()?, ..execution };
+            // The statement has no reply of its own, in which a replay could correct its count.
+            let rows = &mut SpooledRows::new(&self.client.spools);
+            let to = RowDestination::Portal(rows);
+            match execution::run(&mut self.client, &*self.engine, execution, to).await {
+                Err(error) if is_conflict(&error) && !error.is_table_changed() => {
+                    Box::pin(self.recover(error, attempt, Some(prepared), &mut replays)).await?;
+                    self.begin_batches();
+                }
+                run => return Ok(run?.rows.unwrap_or(0)),
+            }
+        }
+    }
+
+    /// Marks the next statements of the transaction as the batches of one `COPY FROM`.
+    fn begin_batches(&self) {
+        if let Some(transaction) = &self.context.transaction {
+            transaction.begin_copy(self.retained_statements());
+        }
     }
 
     /// Bisects the range `rows` of `batch`, whose insertion failed with `error`, to find the row
@@ -465,6 +492,7 @@ impl<E: Engine> Session<E> {
             Err(error) => return Err(without_position(error)),
         };
         if rows.is_none() {
+            self.client.journal.give_up(Obstacle::LargeResult);
             self.roll_back_statement();
         }
         let out = &mut self.client.out.bytes;

@@ -6,25 +6,46 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{Reservation, TableFilter};
+use basalt_base::{Reservation, TableFilter, TableId};
 use basalt_plan::Prepared;
+use basalt_plan::physical::Access;
 
-use super::journal::Step;
+use super::journal::{Journal, Step};
+use crate::draws::DrawSource;
 use crate::execution::is_plain_query;
 
 /// The maximum number of queries. The one with the least credit makes room for a new one.
 const QUERIES_MAX: usize = 1_000;
-/// The number of commits for which a query reserves after its transaction has written what it read,
-/// and after it has caused a failure.
-const WRITE_CREDIT: u32 = 8;
-const FAILURE_CREDIT: u32 = 1_000;
-/// A reservation holds for this multiple of the usual time to the commit, and at least the minimum.
+/// A reservation holds for this multiple of the usual time to the commit.
 const HOLD_FACTOR: u64 = 10;
-const HOLD_MS_MIN: u64 = 100;
+
+/// The evidence that a query needs a reservation, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Lesson {
+    /// It has locked the rows of a range, which does not keep new rows out of it.
+    #[default]
+    LockedRange,
+    /// Its transaction has gone on to write a table that it had read.
+    Write,
+    /// Its answer has changed, and its client has had an error.
+    Failure,
+}
+
+impl Lesson {
+    /// Returns the number of commits without a confirmation after which the lesson is forgotten.
+    fn credit(self) -> u32 {
+        if self == Lesson::Failure { 1_000 } else { 32 }
+    }
+
+    fn hold_ms_min(self) -> u64 {
+        if self == Lesson::Failure { 1_000 } else { 100 }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Contested {
     tables: TableFilter,
+    lesson: Lesson,
     credit: u32,
     /// The moving average of the time from the query to its commit, in microseconds.
     usual_us: u64,
@@ -36,26 +57,39 @@ pub(crate) struct ContestedReads {
     queries: BTreeMap<i64, Contested>,
 }
 
+/// Returns whether `step` of `journal` has locked a range. A `SKIP LOCKED` claim does not count,
+/// because it does not depend on the rows that it has not taken.
+fn has_locked_range(journal: &Journal, step: &Step) -> bool {
+    let mut draws = journal.draws[step.draws.clone()].iter();
+    draws.all(|draw| draw.source != DrawSource::Claim)
+        && step.prepared.scans().any(|scan| !matches!(scan.access, Access::Get { .. }))
+}
+
 impl ContestedReads {
     /// Returns the reservation that `prepared` should make, if any.
     #[inline]
     pub(super) fn reservation(&self, prepared: &Prepared) -> Option<Reservation> {
-        let Contested { tables, usual_us, .. } = self.queries.get(&prepared.query_id)?;
-        Some(Reservation::new(*tables, (usual_us / 1_000 * HOLD_FACTOR).max(HOLD_MS_MIN)))
+        let Contested { tables, lesson, usual_us, .. } = self.queries.get(&prepared.query_id)?;
+        let hold_ms = (usual_us / 1_000 * HOLD_FACTOR).max(lesson.hold_ms_min());
+        let reservation = Reservation::new(*tables, hold_ms);
+        // Such a query waits for its row locks, and those may well be shared.
+        let wait_ms = if *lesson == Lesson::LockedRange { 0 } else { reservation.wait_ms };
+        Some(Reservation { wait_ms, ..reservation })
     }
 
-    /// Learns from the `steps` of a transaction that has committed at the time `now`, in
-    /// microseconds since 2000-01-01 UTC.
+    /// Learns from the `journal` of a block that has ended at the time `now`, in microseconds since
+    /// 2000-01-01 UTC. `writes` are the tables of a failed statement after its last step.
     #[inline]
-    pub(super) fn learn_from_commit(&mut self, steps: &[Step], now: i64) {
-        let mut written_later = TableFilter::default();
-        for step in steps.iter().rev() {
+    pub(super) fn learn_from_block(&mut self, journal: &Journal, writes: &[TableId], now: i64) {
+        let mut written_later = TableFilter::of(writes);
+        for step in journal.steps.iter().rev() {
             let (prepared, relations) = (&*step.prepared, &step.prepared.access.relations);
+            let read = || TableFilter::of(&relations.reads);
             let is_query = prepared.columns.is_some() && is_plain_query(prepared);
-            let read =
-                if is_query { TableFilter::of(&relations.reads) } else { TableFilter::default() };
-            if !(read & written_later).is_empty() {
-                self.learn(step, read & written_later, WRITE_CREDIT, now);
+            if is_query && !(read() & written_later).is_empty() {
+                self.learn(step, read() & written_later, Lesson::Write, now);
+            } else if prepared.access.locking.strongest_lock.is_some() && has_locked_range(journal, step) {
+                self.learn(step, read(), Lesson::LockedRange, now);
             } else if let Some(known) = self.queries.get_mut(&prepared.query_id) {
                 known.credit -= 1;
                 if known.credit == 0 {
@@ -68,10 +102,10 @@ impl ContestedReads {
 
     /// Learns that the answer of `step` has changed because of a write to one of `tables`.
     pub(super) fn learn_from_failure(&mut self, step: &Step, tables: TableFilter, now: i64) {
-        self.learn(step, tables, FAILURE_CREDIT, now);
+        self.learn(step, tables, Lesson::Failure, now);
     }
 
-    fn learn(&mut self, step: &Step, tables: TableFilter, credit: u32, now: i64) {
+    fn learn(&mut self, step: &Step, tables: TableFilter, lesson: Lesson, now: i64) {
         let id = step.prepared.query_id;
         // A plan without a query ID has been derived from another.
         if id == 0 {
@@ -86,7 +120,8 @@ impl ContestedReads {
         let first = || Contested { usual_us: took_us, ..Contested::default() };
         let known = self.queries.entry(id).or_insert_with(first);
         known.tables = known.tables | tables;
-        known.credit = known.credit.max(credit);
+        known.lesson = known.lesson.max(lesson);
+        known.credit = known.lesson.credit();
         known.usual_us = known.usual_us - known.usual_us / 8 + took_us / 8;
     }
 }

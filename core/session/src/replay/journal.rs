@@ -18,6 +18,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::client_stream::ClientStream;
 use crate::context::SessionContext;
+use crate::cursors::Cursors;
 use crate::draws::Draw;
 use crate::engine::Tag;
 use crate::execution::{Execution, runs_routines};
@@ -51,8 +52,8 @@ impl Obstacle {
         match self {
             Obstacle::Size => "it has too many statements or parameters",
             Obstacle::LargeResult => "it has returned a large result",
-            Obstacle::Cursor => "it has used a cursor",
-            Obstacle::Copy => "it has used COPY",
+            Obstacle::Cursor => "one of its cursors cannot be repeated",
+            Obstacle::Copy => "one of its COPY statements cannot be repeated",
             Obstacle::SchemaChange => "it has changed the schema",
             Obstacle::LastingEffect => "it has had an effect that cannot be undone",
             Obstacle::RetractedReply => "this instance has lost its leadership",
@@ -69,9 +70,9 @@ impl Obstacle {
             _ if prepared.access.effects.exports_snapshot => Some(Obstacle::OtherStatement),
             Plan::Query(_) | Plan::Point(_) | Plan::Call(_) | Plan::Explain(_) => None,
             Plan::Insert(_) | Plan::Update(_) | Plan::Delete(_) | Plan::Merge(_) => None,
-            Plan::Copy(_) => Some(Obstacle::Copy),
+            // The statements and queries that these run are recorded in their place.
+            Plan::Copy(_) | Plan::Session(S::Declare { .. } | S::Fetch { .. }) => None,
             Plan::Ddl(..) | Plan::Access(_) => Some(Obstacle::SchemaChange),
-            Plan::Session(S::Declare { .. } | S::Fetch { .. }) => Some(Obstacle::Cursor),
             Plan::Session(S::Begin { .. } | S::Commit { .. } | S::Rollback { .. }) => None,
             Plan::Session(S::Show { .. } | S::ShowAll | S::Close { .. }) => None,
             Plan::Session(S::Prepare { .. } | S::Execute { .. } | S::Deallocate { .. }) => None,
@@ -159,6 +160,8 @@ pub(crate) struct Journal {
     /// Whether a step may have copied values from rows into settings. An answer that shows settings
     /// and is not recorded could then differ unnoticed.
     pub(super) has_computed_settings: bool,
+    /// The [mark](Cursors::mark) after the last `DECLARE`.
+    pub(super) cursors_mark: u64,
     /// The position in the output from which the replies to the current request are held back.
     revisable_from: Option<u64>,
     /// The new tag of a revised reply whose `CommandComplete` has yet to be written.
@@ -277,6 +280,38 @@ impl Journal {
         }
     }
 
+    /// Notes that `DECLARE` may have added the cursor `name` to `cursors`. Its query has been
+    /// recorded with all its rows, unless it computes them as they are fetched.
+    pub fn record_cursor(&mut self, cursors: &Cursors, name: &str) {
+        let Some(cursor) = cursors.by_name.get(name) else { return };
+        self.cursors_mark = self.cursors_mark.max(cursor.serial + 1);
+        if cursor.lazy.is_some() {
+            self.give_up(Obstacle::Cursor);
+        }
+    }
+
+    /// Notes that the session `context` has run the query `prepared` for its own use, after `before`
+    /// statements. A replay omits it if it depends on no row, as the check of a domain does.
+    pub fn record_collection(&mut self, context: &SessionContext, prepared: &Prepared, before: u64) {
+        let Some(transaction) = &context.transaction else { return };
+        if prepared.is_lazy() {
+            self.give_up(Obstacle::Cursor);
+        } else if runs_routines(prepared) || prepared.access.tables().next().is_some() {
+            self.give_up(Obstacle::OtherStatement);
+        } else if self.completed == before {
+            self.completed = transaction.completed_statements();
+        }
+    }
+
+    /// Frees the steps of a block that has outgrown the journal. No attempt may be in progress that
+    /// could still return to one of them.
+    pub fn free_if_outgrown(&mut self) {
+        if matches!(self.state, JournalState::Incomplete(Obstacle::Size)) && !self.steps.is_empty() {
+            self.end();
+            self.state = JournalState::Incomplete(Obstacle::Size);
+        }
+    }
+
     /// Returns whether `stmt`, which is about to run, must be followed by [`Journal::end_utility`].
     #[inline]
     pub fn begin_utility(&mut self, stmt: &SessionStmt) -> bool {
@@ -344,6 +379,13 @@ impl Journal {
         rest: &[u8],
         result: &SqlResult<Tag>,
     ) -> Option<u128> {
+        // Most writes are answered only with a number, which can stand for itself.
+        if let Ok(tag) = result
+            && rest.is_empty()
+            && rows.count() == 0
+        {
+            return Some(tag.rows.unwrap_or(u64::MAX).into());
+        }
         let mut hasher = SipHasher13::new_with_keys(self.key.0, self.key.1);
         if rows.count() > 0 && result.is_ok() {
             for block in rows.blocks().filter(|_| rows.bytes() <= RESULT_BYTES_MAX)? {

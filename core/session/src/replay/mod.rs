@@ -27,12 +27,12 @@ use std::time::Duration;
 use basalt_base::{SqlError, SqlResult, SqlState, TableFilter};
 use basalt_parser::SessionStmt;
 use basalt_pgwire::backend;
+use basalt_plan::copy;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::Mono;
 
 use self::journal::{JournalMark, JournalState, Obstacle, Step, is_incidental};
 use crate::contention::{Contention, contested_table};
-use crate::draws::DrawSource;
 use crate::engine::{Conflict, Engine, InterruptReason, LockReleaseScope, Restart, Tag};
 use crate::execution::{self, Execution};
 use crate::message_loop::{Session, execution};
@@ -54,8 +54,6 @@ pub(crate) struct Attempt {
     journal: Option<JournalMark>,
     /// The position in the output.
     position: u64,
-    /// Whether the attempt has ended the transaction.
-    pub has_ended: bool,
 }
 
 /// The failures of one client statement.
@@ -125,15 +123,20 @@ impl<E: Engine> Session<E> {
         self.context.statement_time =
             prepared.access.effects.reads_statement_time.then_some(journal.time);
         self.reserve(Some(prepared), replays);
-        self.attempt()
+        let mut attempt = self.attempt();
+        // The input of a `COPY` and the position of a cursor do not return to their start.
+        match &prepared.plan {
+            Plan::Copy(plan) if matches!(**plan, copy::Copy::In(_)) => attempt.journal = None,
+            Plan::Session(SessionStmt::Fetch { .. }) => attempt.journal = None,
+            _ => {}
+        }
+        attempt
     }
 
     /// Prepares an attempt to commit the block, which has had these `replays`.
     #[inline]
     pub(crate) fn begin_commit(&mut self, replays: Option<&Replays>) -> Attempt {
-        if let Some(transaction) = &self.context.transaction
-            && transaction.completed_statements() != self.client.journal.completed
-        {
+        if self.has_gap() {
             self.client.journal.give_up(Obstacle::OtherStatement);
         }
         self.context.statement_time = None;
@@ -141,11 +144,18 @@ impl<E: Engine> Session<E> {
         self.attempt()
     }
 
+    /// Returns whether the transaction has completed other statements than the journal has seen.
+    #[inline]
+    fn has_gap(&self) -> bool {
+        let transaction = self.context.transaction.as_ref();
+        transaction.is_some_and(|own| own.completed_statements() != self.client.journal.completed)
+    }
+
     #[inline]
     fn attempt(&self) -> Attempt {
         let journal = self.client.journal.is_recording().then(|| self.client.journal.mark());
         let position = self.client.position_of(self.client.out.bytes.len());
-        Attempt { journal, position, has_ended: false }
+        Attempt { journal, position }
     }
 
     /// Makes `prepared` reserve its reads if that is its habit, or if it has had `replays`.
@@ -164,9 +174,8 @@ impl<E: Engine> Session<E> {
     /// Learns from the block that has just committed which of its queries should reserve.
     #[inline]
     pub(crate) fn learn_from_commit(&self) {
-        let (contested, steps) =
-            (&self.client.sessions.contested_reads, &self.client.journal.steps);
-        contested.borrow_mut().learn_from_commit(steps, self.engine.wall());
+        let contested = &mut self.client.sessions.contested_reads.borrow_mut();
+        contested.learn_from_block(&self.client.journal, &[], self.engine.wall());
     }
 
     /// Replays the block up to the `attempt` of the statement `failed`, or of the commit, that has
@@ -199,23 +208,29 @@ impl<E: Engine> Session<E> {
         if !self.may_replay(&error, replays) {
             return Err(error);
         }
-        self.protect_claims(&error);
         let block = self.block.as_mut().expect("the journal belongs to a block");
         let (state, mut savepoints) = (block.state, std::mem::take(&mut block.savepoints));
-        let (mut cause, mut has_ended) = (error.clone(), attempt.has_ended);
+        let mut cause = error.clone();
+        // The cursors keep their rows and positions. The replay compares the rows of their queries.
+        let cursors = self.context.routines.cursors.borrow_mut().set_aside(self.client.journal.cursors_mark);
         self.client.journal.state = JournalState::Paused;
         let last_error = loop {
-            match self.replay(&cause, std::mem::take(&mut has_ended), replays).await {
+            match self.replay(&cause, replays).await {
+                // A cursor identifies the writes that it may see by the number of a statement.
+                Ok(()) if cursors.active_queries().next().is_some() && self.has_gap() => {
+                    break Some(error.clone());
+                }
                 Ok(()) => break None,
                 Err(Stop::Failed(next)) if self.may_replay(&next, replays) => cause = next,
                 Err(Stop::Failed(next)) => break Some(next),
                 Err(Stop::Changed(at)) => {
                     basalt_runtime::sometimes!("replay: an answer has changed");
-                    self.blame(at, &error);
+                    self.blame(at, &error, failed);
                     break Some(error.clone());
                 }
             }
         };
+        self.context.routines.cursors.borrow_mut().restore(cursors);
         let block = self.block.as_mut().expect("a replay ends no block");
         block.state = state;
         if let Some(error) = last_error {
@@ -288,21 +303,9 @@ impl<E: Engine> Session<E> {
         (is_contended || is_recent) && !self.client.has_failed()
     }
 
-    /// Makes the block's `SKIP LOCKED` claims reserve their conditions from now on, if they can have
-    /// caused the conflict `error`. A commit that fails loses its locks, so another worker may take
-    /// the job before the replay does.
-    fn protect_claims(&self, error: &SqlError) {
-        let (Some(table), journal) = (contested_table(error), &self.client.journal) else { return };
-        let contested = &mut self.client.sessions.contested_reads.borrow_mut();
-        for step in &journal.steps {
-            if journal.draws[step.draws.clone()].iter().any(|of| of.source == DrawSource::Claim) {
-                contested.learn_from_failure(step, TableFilter::of(&[table]), self.engine.wall());
-            }
-        }
-    }
-
-    /// Notes that the answer of the step `at` has changed after the conflict `error`.
-    fn blame(&mut self, at: usize, error: &SqlError) {
+    /// Notes that the answer of the step `at` has changed after the conflict `error` of the
+    /// statement `failed`, or of the commit.
+    fn blame(&mut self, at: usize, error: &SqlError, failed: Option<&Arc<Prepared>>) {
         let step = &self.client.journal.steps[at];
         self.conflict.get_or_insert_default().changed = Some(step.prepared.clone());
         if let Some(table) = contested_table(error) {
@@ -312,6 +315,9 @@ impl<E: Engine> Session<E> {
             let tables = if (named & read).is_empty() { named | read } else { named };
             let contested = &mut self.client.sessions.contested_reads.borrow_mut();
             contested.learn_from_failure(step, tables, self.engine.wall());
+            // The block's other queries would otherwise each have to cause a failure of their own.
+            let writes = failed.map_or(&[][..], |failed| &failed.access.relations.writes);
+            contested.learn_from_block(&self.client.journal, writes, self.engine.wall());
         }
     }
 
@@ -334,10 +340,9 @@ impl<E: Engine> Session<E> {
     async fn replay(
         &mut self,
         cause: &SqlError,
-        has_ended: bool,
         replays: &Replays,
     ) -> Result<(), Stop> {
-        self.restart_block(cause, has_ended, replays).await.map_err(Stop::Failed)?;
+        self.restart_block(cause, replays).await.map_err(Stop::Failed)?;
         // The steps of a batch share their draws, each of which may be used only once.
         let mut next_draw = 0;
         for at in 0..self.client.journal.steps.len() {
@@ -368,7 +373,6 @@ impl<E: Engine> Session<E> {
     async fn restart_block(
         &mut self,
         cause: &SqlError,
-        has_ended: bool,
         replays: &Replays,
     ) -> SqlResult<()> {
         let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
@@ -376,13 +380,8 @@ impl<E: Engine> Session<E> {
         let is_immediate = replays.retries.retries() <= IMMEDIATE_REPLAYS;
         // A handover or a schema change may be waiting for the locks.
         let is_in_the_way = is_deadlock || cause.is_bucket_not_owned() || cause.is_table_changed();
-        let restart = match has_ended {
-            true => Restart::AfterCommit,
-            false if contested_table(cause).is_some() || is_immediate && !is_in_the_way => {
-                Restart::KeepingLocks
-            }
-            false => Restart::ReleasingLocks,
-        };
+        let keeps_locks = contested_table(cause).is_some() || is_immediate && !is_in_the_way;
+        let restart = if keeps_locks { Restart::KeepingLocks } else { Restart::ReleasingLocks };
         let failed = self.block.as_ref().expect("the block is open").transaction.clone();
         let transaction = self.wait_for(engine.restart(&failed, restart, &shared.interrupt)).await;
         // The replay repeats the values that it has drawn from these versions.
@@ -435,6 +434,10 @@ impl<E: Engine> Session<E> {
             false => Stop::Changed(at),
         };
         let prepared = self.revalidate(&step.prepared).await.map_err(stop)?;
+        // Packed rows are encoded for one definition of their table.
+        if step.prepared.access.has_packed_rows && !Arc::ptr_eq(&prepared, &step.prepared) {
+            return Err(Stop::Changed(at));
+        }
         let formats = ResultFormats::from(step.formats);
         if let Plan::Session(stmt) = &prepared.plan {
             self.check_block(&prepared).map_err(stop)?;

@@ -1,27 +1,38 @@
-//! The continuation of a transaction under its own ID, for a [replay](crate::replay).
+//! The end of a transaction that is [replayed](crate::replay), and the start of its successor.
+
+use basalt_base::{GroupId, SqlError};
 
 use super::Transaction;
 
 impl Transaction {
-    /// Returns whether all state of the transaction is on leaders, and belongs to no snapshot or
-    /// schema change. Only then does no delayed message end it after it has restarted.
-    pub fn has_only_leader_state(&self) -> bool {
-        let followers = self.followers.borrow();
-        !followers.has_read
-            && followers.contacted.is_empty()
-            && self.mirror().is_none()
-            && !self.has_global_snapshot()
-            && !self.has_draft()
-            && self.assigned_id.get().is_none()
+    /// Announces that the session will replay the transaction if its commit conflicts.
+    #[inline]
+    pub fn expect_replay(&self) {
+        // Older leaders would end the transaction in any case.
+        self.may_be_replayed.set(self.may_reserve.get());
     }
 
-    /// Returns a transaction with the same ID and start time that has no statements. Its requests
-    /// supersede those of this one, and its end reaches the same leaders.
-    pub fn restarted(&self) -> Transaction {
-        let next = Transaction::begin(self.id, self.began);
-        next.attempt.set(self.attempt.get() + 1);
-        next.is_restarted.set(true);
-        next.contacted.replace(self.involved());
+    /// Returns whether the commit has begun after [`Transaction::expect_replay`].
+    pub fn may_be_replayed(&self) -> bool {
+        self.may_be_replayed.get()
+    }
+
+    /// Returns whether a commit that fails with `error` leaves the transaction to its session, which
+    /// must restart it or roll it back. It keeps its row locks until then.
+    pub fn outlasts(&self, error: &SqlError) -> bool {
+        self.progress(GroupId::RING).outlasts(error)
+    }
+
+    /// Returns the transaction that replays this one. It has the same start time, and no statements.
+    /// If it `inherits_locks`, its end reaches the same leaders.
+    pub fn successor(&self, inherits_locks: bool) -> Transaction {
+        let next = Transaction::begin(self.id.successor(), self.began);
+        if inherits_locks {
+            // The leaders open it with this attempt, which must not be `NO_ATTEMPT`.
+            next.next_attempt();
+            next.is_restarted.set(true);
+            next.contacted.replace(self.involved());
+        }
         next
     }
 }

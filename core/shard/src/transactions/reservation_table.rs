@@ -1,6 +1,7 @@
 //! The state of the [reservations](super::reservations) on one leader.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use basalt_base::TransactionId;
 use basalt_runtime::Mono;
@@ -18,7 +19,11 @@ pub(super) struct Reservations {
 #[derive(Debug, Default)]
 pub(super) struct Held {
     pub(super) reads: ReadSet,
-    pub(super) lapses_at: Mono,
+    /// The time for which the holder may be idle while another transaction waits.
+    pub(super) hold: Duration,
+    /// The start of the first wait for this reservation, and that of the first wait of a writer.
+    pub(super) awaited_since: Option<Mono>,
+    pub(super) delays_writer_since: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -28,14 +33,23 @@ pub(super) struct Queued {
     pub(super) since: Mono,
     /// The transaction for which it is waiting now, if any.
     pub(super) holder: Option<TransactionId>,
+    /// Whether the statement waits no more, because it was part of a cycle across leaders.
+    pub(super) is_exempt: bool,
 }
 
 /// A statement's wait for another transaction, after which it must run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turn {
     pub(super) holder: TransactionId,
-    /// Whether the wait is for the holder's reservation, and not for its writes.
-    pub(super) is_reserved: bool,
+    pub(super) kind: TurnKind,
     /// The time at which the statement stops waiting.
     pub until: Mono,
+}
+
+/// The parties of a [`Turn`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TurnKind {
+    ReadAfterReservation,
+    WriteAfterReservation,
+    ReadAfterWrite,
 }

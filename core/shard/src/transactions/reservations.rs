@@ -17,10 +17,13 @@
 //! | a write | the reservations that it would invalidate, unless it has one on the same rows |
 //! | any other read | nothing |
 //!
+//! A reservation lasts as long as its transaction if nothing waits for it. Otherwise it lapses once
+//! its holder has been idle for too long, and a second after it has begun to delay a writer.
+//!
 //! **A reservation is only a hint: validation decides what commits.** Every wait therefore ends
-//! without an error, after its time limit or as soon as it is part of a cycle on this leader. Only
-//! the time limit breaks a cycle across leaders. A scan visits all leaders at once and would form one
-//! regularly, so it queues only at the owner of its first bucket.
+//! without an error, after its time limit or as soon as it is found to be part of a cycle. A scan
+//! visits all leaders at once and would form one regularly, so it queues only at the owner of its
+//! first bucket.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,10 +34,10 @@ use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::Transactions;
-use super::reservation_table::{Queued, Reservations, Turn};
+use super::reservation_table::{Held, Queued, Reservations, Turn, TurnKind};
+use super::{IDLE_PROBE_INTERVAL, Transactions};
 use crate::replica::ShardReplica;
-use crate::row_locks::Locker;
+use crate::row_locks::{Locker, RowWait};
 use crate::txn::ReadSet;
 
 /// The number of a statement's writes, or of the locks of others, that are compared with reserved
@@ -43,8 +46,12 @@ const COMPARED_MAX: usize = 1_000;
 /// The size in bytes above which a transaction's reservation takes no further reads.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
 
-fn millis(ms: u16) -> Duration {
-    Duration::from_millis(ms.into())
+const WRITE_DELAY_MAX: Duration = millis(Reservation::WRITE_DELAY_MS_MAX);
+// A liveness probe counts as activity, and must not keep the reservation of an idle holder alive.
+const _: () = assert!((Reservation::HOLD_MS_MAX as u128) < IDLE_PROBE_INTERVAL.as_millis());
+
+const fn millis(ms: u16) -> Duration {
+    Duration::from_millis(ms as u64)
 }
 
 impl Transactions {
@@ -74,16 +81,22 @@ impl Transactions {
         if wanted.is_empty() {
             return None;
         }
-        let own = self.reservations.held.get(&id);
-        if may_wait && !own.is_some_and(|own| now < own.lapses_at && own.reads.overlaps(&wanted)) {
-            let since = self.queued_since(Locker::for_statement(*progress)).unwrap_or(now);
+        let own = self.reservations.held.get(&id).filter(|own| now < self.lapses_at(id, own, now));
+        let (is_held, hold) = (own.is_some(), millis(terms.hold_ms.get()));
+        if may_wait
+            && !own.is_some_and(|own| own.reads.overlaps(&wanted))
+            && let Some(since) = self.waits_since(Some(Locker::for_statement(*progress)), now)
+        {
+            let deadline = since + millis(terms.wait_ms);
             let queues_here = reads.scan_starts().all(|bucket| shard.ledger.owns(bucket));
-            let deadline = if queues_here { since + millis(terms.wait_ms) } else { now };
-            let turn = self.first_reservation(Some(id), now, deadline, |of| of.overlaps(&wanted));
-            let until = since + millis(terms.hold_ms.get().min(terms.wait_ms));
-            let turn = turn.or_else(|| {
+            let reserved = queues_here.then(|| {
+                self.first_reservation(Some(id), now, deadline, |of| of.overlaps(&wanted))
+            });
+            let turn = reserved.flatten().or_else(|| {
+                // A stream of writers can keep a row locked for any length of time.
+                let until = deadline.min(since + hold.min(WRITE_DELAY_MAX));
                 let holder = (now < until).then(|| self.first_writer(shard, id, &wanted))??;
-                Some(Turn { holder, is_reserved: false, until })
+                Some(Turn { holder, kind: TurnKind::ReadAfterWrite, until })
             });
             if turn.is_some() {
                 basalt_runtime::sometimes!("reservation: a read waits for its turn");
@@ -91,13 +104,31 @@ impl Transactions {
             }
         }
         let own = self.reservations.held.entry(id).or_default();
-        if own.lapses_at <= now {
-            own.reads = wanted;
+        if !is_held {
+            *own = Held { reads: wanted, ..Held::default() };
         } else if own.reads.bytes() <= RESERVED_BYTES_MAX {
             own.reads.absorb(wanted);
         }
-        own.lapses_at = own.lapses_at.max(now + millis(terms.hold_ms.get()));
+        own.hold = own.hold.max(hold);
         None
+    }
+
+    /// Returns the time at which the reservation `held` of `holder` lapses, if it is awaited from
+    /// `now` at the latest and its holder stays idle.
+    fn lapses_at(&self, holder: TransactionId, held: &Held, now: Mono) -> Mono {
+        let awaited_since = held.awaited_since.unwrap_or(now);
+        let last_contact = self.open.get(&holder).map_or(awaited_since, |open| open.last_contact);
+        let idle_until = awaited_since.max(last_contact) + held.hold;
+        held.delays_writer_since.map_or(idle_until, |since| idle_until.min(since + WRITE_DELAY_MAX))
+    }
+
+    /// Returns the time from which the waits of the statement of `waiter` count, or `None` if it is
+    /// exempt from them.
+    fn waits_since(&self, waiter: Option<Locker>, now: Mono) -> Option<Mono> {
+        match waiter.and_then(|waiter| self.queued(waiter)) {
+            Some(queued) => (!queued.is_exempt).then_some(queued.since),
+            None => Some(now),
+        }
     }
 
     /// Returns the wait that must precede `writes`, if any. `writer` is `None` for an autocommit
@@ -114,14 +145,19 @@ impl Transactions {
         let own = id.and_then(|id| self.reservations.held.get(&id));
         let is_in =
             |reads: &ReadSet, write| reads.conflicts_with(&shard.store, write, Timestamp::MAX);
-        let since = writer.and_then(|writer| self.queued_since(writer)).unwrap_or(now);
-        let deadline = since + patience.min(millis(Reservation::HOLD_MS_MAX));
-        self.first_reservation(id, now, deadline, |reads| {
-            let mut writes = writes.iter().take(COMPARED_MAX);
-            writes.any(|write| {
+        let deadline = self.waits_since(writer, now)? + patience.min(WRITE_DELAY_MAX);
+        let compared = || writes.iter().take(COMPARED_MAX);
+        let turn = self.first_reservation(id, now, deadline, |reads| {
+            compared().any(|write| {
                 is_in(reads, write) && !own.is_some_and(|own| is_in(&own.reads, write))
             })
-        })
+        })?;
+        // The wait for a row lock comes first, because its timeout and its deadlocks must not be late.
+        let is_locked = compared().any(|write| {
+            let key = (write.table, write.bucket, Key::new(&write.key));
+            self.locks.holders_of(&key).any(|holder| Some(holder) != id)
+        });
+        (!is_locked).then_some(Turn { kind: TurnKind::WriteAfterReservation, ..turn })
     }
 
     /// Returns the wait of the transaction `id`, until `deadline` at most, for the first reservation
@@ -134,11 +170,12 @@ impl Transactions {
         conflict: impl Fn(&ReadSet) -> bool,
     ) -> Option<Turn> {
         self.reservations.held.iter().find_map(|(holder, held)| {
-            let until = held.lapses_at.min(deadline);
-            let must_wait = now < until
-                && conflict(&held.reads)
-                && id.is_none_or(|id| !self.waits_for(*holder, id));
-            must_wait.then_some(Turn { holder: *holder, is_reserved: true, until })
+            if Some(*holder) == id || !conflict(&held.reads) {
+                return None;
+            }
+            let until = self.lapses_at(*holder, held, now).min(deadline);
+            let must_wait = now < until && id.is_none_or(|id| !self.waits_for(*holder, id));
+            must_wait.then_some(Turn { holder: *holder, kind: TurnKind::ReadAfterReservation, until })
         })
     }
 
@@ -184,25 +221,50 @@ impl Transactions {
         waiter == target
     }
 
-    /// Returns the start of the first wait of the statement of `waiter`, if it has waited.
-    pub fn queued_since(&self, waiter: Locker) -> Option<Mono> {
-        let queued = self.reservations.queued.get(&waiter.id)?;
-        (queued.statement == waiter.statement).then_some(queued.since)
+    fn queued(&self, waiter: Locker) -> Option<&Queued> {
+        self.reservations.queued.get(&waiter.id).filter(|queued| queued.statement == waiter.statement)
+    }
+
+    /// Returns whether the statement of `waiter` has waited for its turn.
+    pub fn has_queued(&self, waiter: Locker) -> bool {
+        self.queued(waiter).is_some()
     }
 
     /// Records that `waiter` begins to wait for `turn`.
     pub fn join_queue(&mut self, waiter: Locker, turn: Turn, now: Mono) {
-        let since = self.queued_since(waiter).unwrap_or(now);
-        let queued = Queued { statement: waiter.statement, since, holder: Some(turn.holder) };
+        let (since, holder) = (self.queued(waiter).map_or(now, |of| of.since), Some(turn.holder));
+        let queued = Queued { statement: waiter.statement, since, holder, is_exempt: false };
         self.reservations.queued.insert(waiter.id, queued);
+        if turn.kind != TurnKind::ReadAfterWrite
+            && let Some(held) = self.reservations.held.get_mut(&turn.holder)
+        {
+            held.awaited_since.get_or_insert(now);
+            if turn.kind == TurnKind::WriteAfterReservation {
+                held.delays_writer_since.get_or_insert(now);
+            }
+        }
+    }
+
+    /// Returns the waits for turns, as edges of the waits-for graph.
+    pub fn turn_waits(&self) -> impl Iterator<Item = RowWait> {
+        self.reservations.queued.iter().filter_map(|(id, queued)| {
+            Some(RowWait { transaction: *id, number: 0, blockers: vec![queued.holder?] })
+        })
+    }
+
+    /// Lets the waiting statement of the transaction `id` proceed, and take no further turn.
+    pub fn exempt_from_queue(&mut self, id: TransactionId) {
+        if let Some(queued) = self.reservations.queued.get_mut(&id) {
+            (queued.holder, queued.is_exempt) = (None, true);
+        }
     }
 
     /// Returns whether the transaction `id`, which has joined the queue, still has a reason to wait
     /// for `turn`.
     pub fn is_queued(&self, id: TransactionId, turn: Turn) -> bool {
-        let is_held = match turn.is_reserved {
-            true => self.reservations.held.contains_key(&turn.holder),
-            false => self.locks.held_by(turn.holder) > 0,
+        let is_held = match turn.kind {
+            TurnKind::ReadAfterWrite => self.locks.held_by(turn.holder) > 0,
+            _ => self.reservations.held.contains_key(&turn.holder),
         };
         is_held && self.reservations.queued.contains_key(&id) && !self.waits_for(turn.holder, id)
     }

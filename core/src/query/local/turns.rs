@@ -36,11 +36,16 @@ fn find_turn(
     reserves: bool,
 ) -> Option<Turn> {
     let Statement { context, side_effects, .. } = attempt.statement;
+    // The wait for a row lock comes first, and the statement runs again afterward.
+    let selected = attempt.rows_to_lock.borrow();
+    if state.transactions.locks.first_conflict(selected.iter().cloned(), attempt.lock_owner).is_some() {
+        return None;
+    }
     // A claim queues only after its own conditions have conflicted.
     let accepts_wait =
         |policy| policy == WaitPolicy::Wait || policy == WaitPolicy::Skip && reserves;
     let may_wait = side_effects.is_reversible()
-        && attempt.rows_to_lock.borrow().iter().all(|row| accepts_wait(row.wait));
+        && selected.iter().all(|row| accepts_wait(row.wait));
     if let Some(progress) = &attempt.transaction
         && let Some(turn) = state.reserve(progress, &attempt.reads.borrow(), may_wait)
     {

@@ -82,7 +82,7 @@ pub type DefinitionCheck<'a> = &'a dyn Fn(&State) -> SqlResult<Option<CatalogVer
 ///
 /// # Errors
 /// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
-/// aborted.
+/// aborted, unless it [outlasts](Transaction::outlasts) the error.
 pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -172,7 +172,7 @@ pub async fn follow_votes(
             Ok(())
         }
         Votes::Refused(error) => {
-            outcomes::abort(instance, transaction);
+            outcomes::abort_after(instance, transaction, &error);
             Err(error)
         }
         Votes::Incomplete => {
@@ -212,9 +212,10 @@ async fn decide(
     let ready = ready.await;
     let (Ok(()), Some(primary)) = (&ready, primary) else {
         // Notify read-only participants too, so that they release the transaction's state.
-        match ready.is_ok() && !transaction.has_locked() {
-            true => outcomes::release(instance, transaction),
-            false => outcomes::abort(instance, transaction),
+        match &ready {
+            Ok(()) if transaction.has_locked() => outcomes::abort(instance, transaction),
+            Ok(()) => outcomes::release(instance, transaction),
+            Err(error) => outcomes::abort_after(instance, transaction, error),
         }
         return ready;
     };

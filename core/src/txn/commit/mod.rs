@@ -276,7 +276,8 @@ pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
     // participant.
     forget(instance, transaction);
     let parts = transaction.participants();
-    if transaction.involved().len() > 1 {
+    // A transaction that has outlasted its commit may be prepared.
+    if transaction.involved().len() > 1 || transaction.may_be_replayed() {
         return outcomes::abort(instance, transaction);
     }
     let groups = parts.into_iter().map(|(group, _)| group).chain(transaction.bystanders());

@@ -20,7 +20,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex, SqlResult, Timestamp, TransactionId};
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, Timestamp, TransactionId};
 use basalt_session::Transaction;
 
 use crate::message::{OutcomeNotice, ResponseKind, ShardRequest};
@@ -70,6 +70,14 @@ pub fn abort(instance: &InstanceHandle, transaction: &Transaction) {
     let end = OutcomeNotice::End { transaction: transaction.id(), commit: None, is_early: false };
     for group in transaction.involved() {
         enqueue(instance, group, end, Departure::ThisTurn);
+    }
+}
+
+/// Aborts `transaction`, whose commit has failed with `error`, unless its session will do so once
+/// the row locks have passed to its [replay](super::restart).
+pub fn abort_after(instance: &InstanceHandle, transaction: &Transaction, error: &SqlError) {
+    if !transaction.outlasts(error) {
+        abort(instance, transaction);
     }
 }
 

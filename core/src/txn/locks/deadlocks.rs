@@ -19,6 +19,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlResult, Term, TransactionId};
+use basalt_runtime::Mono;
 use basalt_shard::row_locks::{RowWait, deadlock};
 
 use crate::message::{ResponseKind, ShardRequest};
@@ -132,14 +133,25 @@ async fn search_once(instance: &InstanceHandle) {
 
 /// Collects the lock waits of every leader that responds in time.
 async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
+    collect(instance, ShardRequest::ListWaits, Mono::NEVER).await
+}
+
+/// Returns whether the transaction `id`, which waits for its turn until `deadline`, is part of a
+/// cycle. One round suffices, because a mistake only ends that wait early.
+pub async fn is_queued_in_cycle(instance: &InstanceHandle, id: TransactionId, deadline: Mono) -> bool {
+    is_on_cycle(&waits_for(&collect(instance, ShardRequest::ListTurns, deadline).await), id)
+}
+
+/// Collects the waits that `request` lists from every leader that responds in time, and by `deadline`.
+async fn collect(instance: &InstanceHandle, request: ShardRequest, deadline: Mono) -> ClusterWaits {
     let (routes, deadline) = {
         let state = instance.borrow();
-        (state.replicas.bucket_map.clone(), state.env.now.mono + COLLECT_TIMEOUT)
+        (state.replicas.bucket_map.clone(), deadline.min(state.env.now.mono + COLLECT_TIMEOUT))
     };
     let collect = async |group: &GroupId| match call_shard(
         instance,
         *group,
-        ShardRequest::ListWaits,
+        request.clone(),
         deadline,
     )
     .await

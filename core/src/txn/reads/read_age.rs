@@ -61,13 +61,7 @@ fn leader_position(replicas: &Replicas) -> Option<LeaderPosition> {
 impl State {
     /// Begins a transaction that this instance coordinates.
     pub fn begin_transaction(&mut self) -> Rc<Transaction> {
-        self.begin_transaction_at(self.env.now.wall.since_2000())
-    }
-
-    /// Like [`State::begin_transaction`], with the start time `began` in microseconds since
-    /// 2000-01-01 UTC.
-    #[inline]
-    pub fn begin_transaction_at(&mut self, began: i64) -> Rc<Transaction> {
+        let began = self.env.now.wall.since_2000();
         let id = self.transactions.begin(self.env.instance_id());
         let transaction = Rc::new(Transaction::begin(id, began));
         self.prepare_transaction(&transaction);

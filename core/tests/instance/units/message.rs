@@ -66,6 +66,7 @@ fn progress() -> TransactionProgress {
         snapshot_holder: Some(TransactionId { instance: InstanceId(2), number: 9 }),
         keeps_snapshot: false,
         reservation: None,
+        may_be_replayed: false,
     }
 }
 
@@ -686,10 +687,13 @@ fn messages_about_conflicts_round_trip() {
         rival: Some(rival),
     })));
     let reservation = basalt_base::Reservation::new(basalt_base::TableFilter::of(&[table]), 100);
-    let transaction = TransactionProgress { reservation: Some(reservation), ..progress() };
-    let kind =
-        RequestKind::Shard { group: GroupId(1), request: ShardRequest::Restart { transaction } };
-    round_trip(Body::Request(Request { id: 5, boot: None, kind }));
+    let reservation = Some(reservation);
+    let successor = TransactionProgress { reservation, may_be_replayed: true, ..progress() };
+    let restart = ShardRequest::Restart { failed: successor.id, successor };
+    for request in [restart, ShardRequest::ListTurns] {
+        let kind = RequestKind::Shard { group: GroupId(1), request };
+        round_trip(Body::Request(Request { id: 5, boot: None, kind }));
+    }
     let sources =
         [DrawSource::Sequence(table), DrawSource::Random, DrawSource::Clock, DrawSource::Claim];
     round_trip_value(&sources.map(|source| Draw { source, value: -3 }).to_vec());
