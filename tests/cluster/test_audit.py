@@ -231,3 +231,20 @@ def test_explain_analyze_times_each_node(connect):
         for statement in (query, "SELECT * FROM account WHERE id = 1"):
             lines = [row[0] for row in db.execute(f"EXPLAIN ({options}) {statement}")]
             assert {"actual time=" in line for line in lines if "(actual" in line} == {has_times}
+
+
+def test_replay_audits_only_new_statements_of_routines(cluster, connect):
+    cluster.nodes[0].admin("""
+        CREATE TABLE IF NOT EXISTS knob AS SELECT 1 AS v;
+        UPDATE knob SET v = 1;
+        GRANT ALL ON knob TO PUBLIC;
+        CREATE OR REPLACE FUNCTION turn() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO note VALUES (-1);
+            IF (SELECT v FROM knob) > 1 THEN DELETE FROM note WHERE id = -1; END IF;
+        END $$;
+    """)
+    session = connect("pgaudit.log = write")
+    session.run("BEGIN")
+    assert [record["command"] for record in session.run("SELECT turn()")] == ["INSERT"]
+    cluster.nodes[0].admin("UPDATE knob SET v = 2;")
+    assert [record["command"] for record in session.run("COMMIT")] == ["DELETE"]

@@ -96,7 +96,7 @@ impl AuditClass {
 }
 
 /// A record of the statement audit, with the fields of pgaudit's entries.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AuditEntry {
     /// `SESSION` if `pgaudit.log` has selected the statement, or `OBJECT` if `pgaudit.role` has.
     pub audit_type: &'static str,

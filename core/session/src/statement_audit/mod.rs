@@ -3,12 +3,14 @@
 //!
 //! A client's statement is reported once, by its own session and before it runs, so neither a retry
 //! nor a crash changes its records. Only `pgaudit.log_rows` postpones them until it has ended. The
-//! statements of routines are reported each time that they run.
+//! statements of routines are reported each time that they run, except for the [`repetitions`] of a
+//! replay.
 //!
 //! A text has no constants unless `pgaudit.log_parameter` is on. Even then, only queries, data
 //! changes and `CALL` keep theirs, because other statements can have passwords.
 
 mod accesses;
+mod repetitions;
 
 use std::sync::Arc;
 
@@ -36,6 +38,7 @@ pub struct SessionAudit {
     substatement_id: u64,
     /// The entries of the client's statement that wait for its number of rows.
     postponed: Vec<AuditEntry>,
+    repetitions: repetitions::Repetitions,
 }
 
 /// A statement that is about to run.
@@ -216,7 +219,16 @@ pub fn write_postponed(
     rows: Option<u64>,
 ) {
     for entry in entries {
-        engine.report_statement(context, StatementReport::Audited(&AuditEntry { rows, ..entry }));
+        let entry = AuditEntry { rows, ..entry };
+        if let Some(transaction) = context.transaction.as_ref().filter(|_| entry.substatement_id > 1)
+            && transaction.draws.borrow().is_recording
+        {
+            let repetitions = &mut context.routines.audit.borrow_mut().repetitions;
+            if !repetitions.is_new(transaction.id(), context.user, &entry) {
+                continue;
+            }
+        }
+        engine.report_statement(context, StatementReport::Audited(&entry));
     }
 }
 
