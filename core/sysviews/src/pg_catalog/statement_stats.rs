@@ -170,7 +170,11 @@ fn conflict(
         Some(_) => [Datum::Null, text(HIDDEN)],
         None => [Datum::Null, Datum::Null],
     };
-    let table = key.table.and_then(|id| view.ring.catalog.by_id(id));
+    // The tables of another database are named only to a viewer who may see its statements.
+    let (catalog, is_visible) = (&view.ring.catalog, rights.includes(own.user) || rights.includes(READ_ALL_STATS));
+    let table = key.table.and_then(|id| {
+        catalog.by_id(id).or_else(|| catalog.databases.table(id).filter(|_| is_visible))
+    });
     let mut row = vec![Datum::Oid(own.user.0), Datum::Oid(own.database.0)];
     row.push(key.table.map_or(Datum::Null, |id| Datum::Oid(id.0)));
     row.push(text_or_null(table.map(|table| table.name.as_str())));
