@@ -142,6 +142,7 @@ fn recipe_for(name: &str) -> Recipe {
         "ForgetMirrorReads" => &[Lists, Mirrors],
         "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
         "CommitUnvalidated" | "ReplayUnchecked" => &[Lists],
+        "ReplayDrawsAgain" => &[Mixed],
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
         "LoseLastRow" => &[Plugin, Calm],

@@ -51,6 +51,8 @@ canaries! {
     CommitUnvalidated => "serializability",
     /// A transaction continues after its replay, although the answers have changed.
     ReplayUnchecked => "serializability",
+    /// The replay of a transaction takes new values from its sequences.
+    ReplayDrawsAgain => "sql",
     /// The primary participant reports a transaction as committed when it is only prepared.
     PresumeCommit => "serializability",
     /// A transaction does not add range scans to its read set.

@@ -269,7 +269,8 @@ impl<E: Engine> Session<E> {
                 let timeout = self.settings.borrow().timeouts().statement;
                 let (client, engine) = (&mut self.client, &*self.engine);
                 committed = execution::commit(client, engine, &block.transaction, timeout).await;
-                has_ended = !committed.as_ref().is_err_and(|error| block.transaction.outlasts(error));
+                has_ended =
+                    !committed.as_ref().is_err_and(|error| block.transaction.outlasts(error));
             }
             let error = match committed {
                 Err(error) if is_conflict(&error) => {

@@ -157,7 +157,9 @@ fn a_reservation_delays_a_writer_for_at_most_a_second() {
 /// Teaches the instances of the clients `a` and `b` that `read` is followed by `write`.
 fn teach(cluster: &mut Cluster, read: &str, write: &str) {
     for client in ["a", "b"] {
-        cluster.run(&format!("{client}: begin; {read} => SELECT\n {client}: {write}; commit => COMMIT"));
+        cluster.run(&format!(
+            "{client}: begin; {read} => SELECT\n {client}: {write}; commit => COMMIT"
+        ));
     }
 }
 
@@ -220,7 +222,10 @@ fn a_cycle_of_reservations_ends_at_once() {
              b: begin; {second} => <20>
              a: {second} => ..."
         ));
-        let sql = format!("select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from h where id = {}; commit", cluster.ids[0]);
+        let sql = format!(
+            "select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from h where id = {}; commit",
+            cluster.ids[0]
+        );
         cluster.world.query(cluster.at[1], ConnId(2), &sql);
         cluster.run("b => COMMIT\n a => <20>\n a: commit => COMMIT");
     });

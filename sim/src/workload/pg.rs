@@ -308,6 +308,9 @@ fn start_multi_statement(
         Op::Transaction(transaction) if options.reads.is_some() || transaction.is_report() => {
             Box::new(TransactionDriver::new(transaction).read_only_if_possible())
         }
+        Op::Transaction(transaction) if options.takes_numbers => {
+            Box::new(TransactionDriver::new(transaction).taking_a_number())
+        }
         Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
         Op::Race { race } => ScriptedTransaction::start(op, RaceScript::new(race)),
         Op::Snapshot => ScriptedTransaction::start(op, SnapshotScript::private(client)),

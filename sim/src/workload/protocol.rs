@@ -129,6 +129,8 @@ pub struct SessionOptions {
     pub response_timeout_ms: Option<u64>,
     /// Whether another client may cancel this client's statements.
     pub may_be_canceled: bool,
+    /// Whether list transactions take a value from the sequence `numbers`.
+    pub takes_numbers: bool,
     /// How the client reads from followers, or `None` if it reads only from leaders.
     pub reads: Option<ReadOptions>,
 }

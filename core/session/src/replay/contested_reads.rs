@@ -88,7 +88,9 @@ impl ContestedReads {
             let is_query = prepared.columns.is_some() && is_plain_query(prepared);
             if is_query && !(read() & written_later).is_empty() {
                 self.learn(step, read() & written_later, Lesson::Write, now);
-            } else if prepared.access.locking.strongest_lock.is_some() && has_locked_range(journal, step) {
+            } else if prepared.access.locking.strongest_lock.is_some()
+                && has_locked_range(journal, step)
+            {
                 self.learn(step, read(), Lesson::LockedRange, now);
             } else if let Some(known) = self.queries.get_mut(&prepared.query_id) {
                 known.credit -= 1;

@@ -212,7 +212,8 @@ impl<E: Engine> Session<E> {
         let (state, mut savepoints) = (block.state, std::mem::take(&mut block.savepoints));
         let mut cause = error.clone();
         // The cursors keep their rows and positions. The replay compares the rows of their queries.
-        let cursors = self.context.routines.cursors.borrow_mut().set_aside(self.client.journal.cursors_mark);
+        let cursors =
+            self.context.routines.cursors.borrow_mut().set_aside(self.client.journal.cursors_mark);
         self.client.journal.state = JournalState::Paused;
         let last_error = loop {
             match self.replay(&cause, replays).await {
@@ -337,11 +338,7 @@ impl<E: Engine> Session<E> {
     }
 
     /// Undoes the block, which has failed with `cause`, and runs all steps of its journal.
-    async fn replay(
-        &mut self,
-        cause: &SqlError,
-        replays: &Replays,
-    ) -> Result<(), Stop> {
+    async fn replay(&mut self, cause: &SqlError, replays: &Replays) -> Result<(), Stop> {
         self.restart_block(cause, replays).await.map_err(Stop::Failed)?;
         // The steps of a batch share their draws, each of which may be used only once.
         let mut next_draw = 0;
@@ -370,11 +367,7 @@ impl<E: Engine> Session<E> {
     }
 
     /// Returns the block to its start, with a transaction that has no statements.
-    async fn restart_block(
-        &mut self,
-        cause: &SqlError,
-        replays: &Replays,
-    ) -> SqlResult<()> {
+    async fn restart_block(&mut self, cause: &SqlError, replays: &Replays) -> SqlResult<()> {
         let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
         let is_deadlock = cause.state == SqlState::DeadlockDetected;
         let is_immediate = replays.retries.retries() <= IMMEDIATE_REPLAYS;

@@ -220,7 +220,8 @@ pub fn write_postponed(
 ) {
     for entry in entries {
         let entry = AuditEntry { rows, ..entry };
-        if let Some(transaction) = context.transaction.as_ref().filter(|_| entry.substatement_id > 1)
+        if let Some(transaction) =
+            context.transaction.as_ref().filter(|_| entry.substatement_id > 1)
             && transaction.draws.borrow().is_recording
         {
             let repetitions = &mut context.routines.audit.borrow_mut().repetitions;

@@ -31,7 +31,12 @@ pub(super) struct Repetitions {
 
 impl Repetitions {
     /// Counts an `entry` of `role` in the transaction `attempt`. Returns whether it must be written.
-    pub(super) fn is_new(&mut self, attempt: TransactionId, role: UserId, entry: &AuditEntry) -> bool {
+    pub(super) fn is_new(
+        &mut self,
+        attempt: TransactionId,
+        role: UserId,
+        entry: &AuditEntry,
+    ) -> bool {
         match self.attempt.replace(attempt) {
             Some(last) if last == attempt => {}
             Some(last) if last.is_attempt_of(attempt) => {

@@ -175,7 +175,11 @@ impl Transactions {
             }
             let until = self.lapses_at(*holder, held, now).min(deadline);
             let must_wait = now < until && id.is_none_or(|id| !self.waits_for(*holder, id));
-            must_wait.then_some(Turn { holder: *holder, kind: TurnKind::ReadAfterReservation, until })
+            must_wait.then_some(Turn {
+                holder: *holder,
+                kind: TurnKind::ReadAfterReservation,
+                until,
+            })
         })
     }
 
@@ -222,7 +226,10 @@ impl Transactions {
     }
 
     fn queued(&self, waiter: Locker) -> Option<&Queued> {
-        self.reservations.queued.get(&waiter.id).filter(|queued| queued.statement == waiter.statement)
+        self.reservations
+            .queued
+            .get(&waiter.id)
+            .filter(|queued| queued.statement == waiter.statement)
     }
 
     /// Returns whether the statement of `waiter` has waited for its turn.

@@ -38,14 +38,19 @@ fn find_turn(
     let Statement { context, side_effects, .. } = attempt.statement;
     // The wait for a row lock comes first, and the statement runs again afterward.
     let selected = attempt.rows_to_lock.borrow();
-    if state.transactions.locks.first_conflict(selected.iter().cloned(), attempt.lock_owner).is_some() {
+    if state
+        .transactions
+        .locks
+        .first_conflict(selected.iter().cloned(), attempt.lock_owner)
+        .is_some()
+    {
         return None;
     }
     // A claim queues only after its own conditions have conflicted.
     let accepts_wait =
         |policy| policy == WaitPolicy::Wait || policy == WaitPolicy::Skip && reserves;
-    let may_wait = side_effects.is_reversible()
-        && selected.iter().all(|row| accepts_wait(row.wait));
+    let may_wait =
+        side_effects.is_reversible() && selected.iter().all(|row| accepts_wait(row.wait));
     if let Some(progress) = &attempt.transaction
         && let Some(turn) = state.reserve(progress, &attempt.reads.borrow(), may_wait)
     {

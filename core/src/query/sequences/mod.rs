@@ -193,6 +193,7 @@ impl CallContext<'_> {
         let effects = self.statement.side_effects;
         let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
         let recorded = self.recorded_draw(DrawSource::Sequence(id));
+        let recorded = recorded.filter(|_| !basalt_runtime::canary!(ReplayDrawsAgain));
         let prefetched = recorded.or_else(|| is_prefetched.then(|| effects.next_prefetched(id))?);
         let value = match (self.mode, prefetched) {
             (CallMode::Pure(_), _) => return Err(self.stop()),

@@ -138,7 +138,11 @@ async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
 
 /// Returns whether the transaction `id`, which waits for its turn until `deadline`, is part of a
 /// cycle. One round suffices, because a mistake only ends that wait early.
-pub async fn is_queued_in_cycle(instance: &InstanceHandle, id: TransactionId, deadline: Mono) -> bool {
+pub async fn is_queued_in_cycle(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    deadline: Mono,
+) -> bool {
     is_on_cycle(&waits_for(&collect(instance, ShardRequest::ListTurns, deadline).await), id)
 }
 
@@ -148,19 +152,14 @@ async fn collect(instance: &InstanceHandle, request: ShardRequest, deadline: Mon
         let state = instance.borrow();
         (state.replicas.bucket_map.clone(), deadline.min(state.env.now.mono + COLLECT_TIMEOUT))
     };
-    let collect = async |group: &GroupId| match call_shard(
-        instance,
-        *group,
-        request.clone(),
-        deadline,
-    )
-    .await
-    {
-        RpcOutcome::Response(ResponseKind::Waits(waits)) => {
-            waits.into_iter().map(|wait| (wait.transaction, (*group, wait))).collect()
-        }
-        _ => Vec::new(),
-    };
+    let collect =
+        async |group: &GroupId| match call_shard(instance, *group, request.clone(), deadline).await
+        {
+            RpcOutcome::Response(ResponseKind::Waits(waits)) => {
+                waits.into_iter().map(|wait| (wait.transaction, (*group, wait))).collect()
+            }
+            _ => Vec::new(),
+        };
     let mut all = ClusterWaits::new();
     for (waiter, (group, wait)) in
         wait::join(routes.groups().iter().map(collect)).await.into_iter().flatten()

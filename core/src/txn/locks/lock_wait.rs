@@ -122,7 +122,8 @@ pub async fn wait_for_turn(
             if until == turn.until || !is_queued(&instance.borrow()) {
                 break;
             }
-            if wait::boxed(|| deadlocks::is_queued_in_cycle(instance, locker.id, turn.until)).await {
+            if wait::boxed(|| deadlocks::is_queued_in_cycle(instance, locker.id, turn.until)).await
+            {
                 basalt_runtime::sometimes!("reservation: a cycle across leaders is broken");
                 break instance.borrow_mut().transactions.exempt_from_queue(locker.id);
             }

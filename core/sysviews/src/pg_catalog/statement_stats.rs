@@ -171,7 +171,8 @@ fn conflict(
         None => [Datum::Null, Datum::Null],
     };
     // The tables of another database are named only to a viewer who may see its statements.
-    let (catalog, is_visible) = (&view.ring.catalog, rights.includes(own.user) || rights.includes(READ_ALL_STATS));
+    let (catalog, is_visible) =
+        (&view.ring.catalog, rights.includes(own.user) || rights.includes(READ_ALL_STATS));
     let table = key.table.and_then(|id| {
         catalog.by_id(id).or_else(|| catalog.databases.table(id).filter(|_| is_visible))
     });

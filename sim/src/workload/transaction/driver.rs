@@ -27,6 +27,8 @@ use crate::workload::protocol::{Response, TightLimit};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DriverState {
     Begin,
+    /// Takes a value from a sequence, which a replay of the transaction must take again.
+    TakeNumber,
     /// Runs a step, given with its index.
     Step(usize, Step),
     /// Inserts the row for a list, because the append at this index found none.
@@ -58,11 +60,16 @@ pub struct TransactionDriver {
     is_committing: bool,
     /// Whether the transaction starts with `BEGIN READ ONLY`.
     is_read_only: bool,
+    /// Whether [`DriverState::TakeNumber`] precedes the first step.
+    takes_number: bool,
 }
 
 const IN_FAILED_BLOCK: &str = "25P02";
 const DIVISION_BY_ZERO: &str = "22012";
 const NOT_A_NUMBER: &str = "22P02";
+const TAKE_NUMBER: &str = "SELECT nextval('numbers')";
+/// The detail of a conflict that blames that statement.
+const CHANGED_NUMBER: &str = "a different result: SELECT nextval(";
 
 impl MultiStatementOp for TransactionDriver {
     fn statement(&mut self) -> Statement {
@@ -74,6 +81,7 @@ impl MultiStatementOp for TransactionDriver {
                 Statement::plain("BEGIN ISOLATION LEVEL REPEATABLE READ")
             }
             DriverState::Begin => Statement::plain("BEGIN"),
+            DriverState::TakeNumber => Statement::plain(TAKE_NUMBER),
             DriverState::Step(index, step) => step_statement(step, self.transaction.element(index)),
             DriverState::Insert(index, key) => insert(key, "", self.transaction.element(index)),
             DriverState::ReadGroup(_, key) => step_statement(Step::ReadGroup(group_of(key)), 0),
@@ -132,6 +140,13 @@ impl TransactionDriver {
         TransactionDriver { is_read_only: !locks && !self.transaction.appends(), ..self }
     }
 
+    /// Makes a serializable block that appends begin by taking a value from the sequence `numbers`.
+    #[must_use]
+    pub fn taking_a_number(self) -> TransactionDriver {
+        let takes_number = self.transaction.appends() && !self.transaction.is_repeatable_read();
+        TransactionDriver { takes_number, ..self }
+    }
+
     pub fn new(transaction: Transaction) -> TransactionDriver {
         let state =
             if is_autocommit(&transaction) { step_at(&transaction, 0) } else { DriverState::Begin };
@@ -144,6 +159,7 @@ impl TransactionDriver {
             failure: None,
             is_committing: false,
             is_read_only: false,
+            takes_number: false,
         }
     }
 
@@ -177,7 +193,11 @@ impl TransactionDriver {
 
     fn on_success(&mut self, reply: &Reply) -> Result<Option<Response>, String> {
         let next = match self.state {
-            DriverState::Begin => 0,
+            DriverState::Begin if self.takes_number => {
+                self.state = DriverState::TakeNumber;
+                return Ok(None);
+            }
+            DriverState::Begin | DriverState::TakeNumber => 0,
             DriverState::Step(index, Step::Append(key)) if reply.tag() == Some("UPDATE 0") => {
                 // In autocommit mode the update and the insert are separate transactions, so the
                 // missing row is not recorded as a read.
@@ -272,6 +292,9 @@ impl TransactionDriver {
             let quoted = error.message().split('"').nth(1).ok_or("the error quotes no list")?;
             self.seen.extend(elements(quoted, index, key)?);
             return Ok(self.go_to(index + 1));
+        }
+        if error.fields.get(&b'D').is_some_and(|detail| detail.contains(CHANGED_NUMBER)) {
+            return Err("its replay has taken another value from the sequence".to_owned());
         }
         let response = self
             .classify_error(error, tight)
