@@ -23,10 +23,10 @@ pub enum Request {
         primary: SetId,
         writers: Vec<SetId>,
     },
-    /// Opens the transaction, writes `keys`, and asks for a final vote. The first of the `writers`
-    /// is the primary.
+    /// Opens the transaction, executes its `share`, and asks for a final vote. The first of the
+    /// `writers` is the primary.
     WriteAndPrepare {
-        keys: Vec<Key>,
+        share: Share,
         writers: Vec<SetId>,
     },
     Decide,
@@ -35,12 +35,21 @@ pub enum Request {
     },
 }
 
+/// The keys of one replica set in a transaction that sends it a single request.
+#[derive(Clone, Debug, Default)]
+pub struct Share {
+    pub writes: Vec<Key>,
+    /// The keys that are read under a shared lock, as the parents of a foreign key are.
+    pub locked_reads: BTreeSet<Key>,
+}
+
 /// A replica set's response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Response {
     Rows { rows: BTreeMap<Key, Vec<TxnId>>, is_doubtful: bool },
     Done,
-    FinalVote,
+    /// A final vote, with the rows of the [`Share::locked_reads`].
+    FinalVote(BTreeMap<Key, Vec<TxnId>>),
     Rejected,
 }
 

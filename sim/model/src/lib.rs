@@ -75,6 +75,7 @@ rules! {
     RefusalIsFinal "a participant never prepares a transaction for which it reported no vote";
     FenceRefused "a leader that has reported no vote or an abort rejects the transaction's first request";
     BindToTerm "a first request that prepares is valid only in a term that its sender knew";
+    LogSharedLocks "a final vote logs its shared locks, and a new leader takes them again";
     DurableAnswers "a participant reports its vote only after its log is committed";
     RememberCommit "a participant remembers a commit that the primary may not have logged";
     DrainPrepared "a bucket is frozen only when no prepared transaction writes to it";
@@ -134,7 +135,7 @@ impl Rule {
     }
 
     fn concerns_first_requests(self) -> bool {
-        matches!(self, Rule::FenceRefused | Rule::BindToTerm)
+        matches!(self, Rule::FenceRefused | Rule::BindToTerm | Rule::LogSharedLocks)
     }
 
     fn concerns_followers(self) -> bool {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::client::Share;
 use crate::{GLOBAL_KEY, Key, Rule, Rules, SetId, TxnId};
 
 /// The ID of an attempt to migrate a bucket: the term of the source's leader, a counter and the
@@ -83,6 +84,10 @@ pub enum MigrationPhase {
 pub struct PreparedTxn {
     pub primary: SetId,
     pub keys: BTreeSet<Key>,
+    /// The keys on which the transaction holds shared locks.
+    pub shared: BTreeSet<Key>,
+    /// The term of the leader that prepared the transaction.
+    pub term: u32,
     /// All participants if the vote is final, and otherwise none.
     pub writers: Vec<SetId>,
     /// Whether readers disregard the transaction, which only a disabled rule causes.
@@ -117,6 +122,8 @@ pub struct OpenTxn {
     pub needs_validation: bool,
     reads: BTreeSet<Key>,
     writes: BTreeSet<Key>,
+    /// The keys among `reads` that the prepare entry locks.
+    shared: BTreeSet<Key>,
 }
 
 /// A replica set, modeled as a single log and the state of its current leader.
@@ -334,8 +341,8 @@ impl ReplicaSet {
             return Err(Rejection::Abort);
         }
         let (snapshot, needs_validation) = (self.log.len(), !self.prepared.is_empty());
-        let (reads, writes) = (BTreeSet::new(), BTreeSet::new());
-        Ok(self.open.entry(txn).or_insert(OpenTxn { snapshot, needs_validation, reads, writes }))
+        let (reads, writes, shared) = Default::default();
+        Ok(self.open.entry(txn).or_insert(OpenTxn { snapshot, needs_validation, reads, writes, shared }))
     }
 
     /// Reads the locally owned keys of `range` at the transaction's snapshot.
@@ -434,7 +441,12 @@ impl ReplicaSet {
         if !keys.iter().all(|key| self.owns(*key)) {
             return Err(Rejection::Abort);
         }
-        if self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
+        let has_locks = |prepared: &PreparedTxn| {
+            prepared.term == self.term || self.rules.is_enabled(Rule::LogSharedLocks)
+        };
+        let mut others = self.prepared.iter().filter(|(id, _)| **id != txn);
+        let is_locked = others.any(|(_, other)| has_locks(other) && !other.shared.is_disjoint(keys));
+        if is_locked || self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
     }
 
     /// Validates `txn`, opened in leader term `term`, and logs its writes as prepared. `primary` is
@@ -448,13 +460,13 @@ impl ReplicaSet {
         primary: SetId,
         writers: &[SetId],
     ) -> RequestResult<(usize, bool)> {
-        let OpenTxn { reads, writes: keys, .. } = self.open(txn, Some(term))?.clone();
+        let OpenTxn { reads, writes: keys, shared, .. } = self.open(txn, Some(term))?.clone();
         self.validate(txn, term)?;
         self.may_write(txn, &keys)?;
         let is_final = !writers.is_empty()
-            && (reads.is_subset(&keys) || !self.rules.is_enabled(Rule::OnlyWrittenReads));
+            && (reads.is_subset(&(&keys | &shared)) || !self.rules.is_enabled(Rule::OnlyWrittenReads));
         let writers = if is_final { writers.to_vec() } else { Vec::new() };
-        let prepared = PreparedTxn { primary, keys, writers, is_ignored: false };
+        let prepared = PreparedTxn { primary, keys, shared, term: self.term, writers, is_ignored: false };
         let length = self.append(Entry::Prepare { txn, prepared });
         // Otherwise the primary need not wait, because its decision follows in the same log.
         let waits = match primary == self.id {
@@ -464,23 +476,33 @@ impl ReplicaSet {
         Ok((if waits { length } else { 0 }, is_final))
     }
 
-    /// Opens `txn` with writes to `keys` and [prepares](ReplicaSet::prepare) it. `term` is the term
-    /// that the coordinator knew before it sent any request.
+    /// Opens `txn` with its `share` and [prepares](ReplicaSet::prepare) it with a final vote. `term`
+    /// is the term that the coordinator knew before it sent any request. Returns the log length
+    /// that must be committed before responding, and the rows that were read.
     pub fn write_and_prepare(
         &mut self,
         txn: TxnId,
         term: u32,
-        keys: &[Key],
+        share: &Share,
         writers: &[SetId],
-    ) -> RequestResult<(usize, bool)> {
+    ) -> RequestResult<(usize, BTreeMap<Key, Vec<TxnId>>)> {
         // Discarding the state of a transaction cannot stop the request that creates that state.
         if self.fenced.contains(&txn) && self.rules.is_enabled(Rule::FenceRefused)
             || term != self.term && self.rules.is_enabled(Rule::BindToTerm)
         {
             return Err(Rejection::Abort);
         }
-        keys.iter().try_for_each(|key| self.buffer_write(txn, None, *key))?;
-        self.prepare(txn, self.term, writers[0], writers)
+        // A request that has waited begins with a new snapshot.
+        self.open.remove(&txn);
+        let (rows, ..) = self.read(txn, None, &share.locked_reads)?;
+        if rows.len() < share.locked_reads.len() {
+            return Err(Rejection::Abort);
+        }
+        self.open(txn, None)?.shared.clone_from(&share.locked_reads);
+        share.writes.iter().try_for_each(|key| self.buffer_write(txn, None, *key))?;
+        let (length, is_final) = self.prepare(txn, self.term, writers[0], writers)?;
+        assert!(is_final, "the prepare entry protects all reads of transaction {txn}");
+        Ok((length, rows))
     }
 
     /// Returns whether this participant has given a final vote for `txn`, and the log length that
@@ -545,9 +567,10 @@ impl ReplicaSet {
     }
 
     /// Freezes the bucket `key` and returns its last part, provided that the destination has the
-    /// first and no prepared transaction writes to the bucket.
+    /// first and no prepared transaction writes to the bucket or locks it.
     pub fn freeze(&mut self, key: Key) -> Option<Part> {
-        let is_written = self.prepared.values().any(|prepared| prepared.keys.contains(&key));
+        let is_used = |of: &PreparedTxn| of.keys.contains(&key) || of.shared.contains(&key);
+        let is_written = self.prepared.values().any(is_used);
         let may_freeze = !(is_written && self.rules.is_enabled(Rule::DrainPrepared));
         let outbound = self.outbound.get_mut(&key);
         let outbound = outbound.filter(|out| out.phase == MigrationPhase::Copied && may_freeze)?;

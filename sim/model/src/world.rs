@@ -9,7 +9,7 @@ use basalt_jepsen::{CheckOptions, Model, check_list_append};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
-use crate::client::{Client, Participant, Request, Response, TxnPhase};
+use crate::client::{Client, Participant, Request, Response, Share, TxnPhase};
 use crate::follower::{Follower, ReadIndex};
 use crate::replica_set::{
     Attempt, BucketState, Entry, MigrationPhase, Part, Rejection, ReplicaSet,
@@ -391,7 +391,7 @@ impl World {
         let of = term.unwrap_or(set.term);
         let done = |length: usize| (length, Response::Done);
         let vote = |(length, is_final): (usize, bool)| {
-            if is_final { (length, Response::FinalVote) } else { done(length) }
+            if is_final { (length, Response::FinalVote(BTreeMap::new())) } else { done(length) }
         };
         let served = match &request {
             _ if !set.is_serving() => Err(Rejection::Wait),
@@ -406,9 +406,9 @@ impl World {
             Request::Prepare { primary, writers } => {
                 set.prepare(txn, of, *primary, writers).map(vote)
             }
-            Request::WriteAndPrepare { keys, writers } => {
-                set.write_and_prepare(txn, of, keys, writers).map(vote)
-            }
+            Request::WriteAndPrepare { share, writers } => set
+                .write_and_prepare(txn, of, share, writers)
+                .map(|(length, rows)| (length, Response::FinalVote(rows))),
             Request::Decide => set.decide(txn).map(done),
             Request::End { commit } => {
                 set.end(txn, *commit);
@@ -417,6 +417,14 @@ impl World {
         };
         let term_now = set.term;
         self.replicate(at);
+        // Only an election while another participant has yet to vote can lose a shared lock.
+        if self.rules.without.is_none_or(|rule| rule == Rule::LogSharedLocks)
+            && matches!(&served, Ok((_, Response::FinalVote(rows))) if !rows.is_empty())
+            && self.now < HEALED_AT
+            && self.below(3) == 0
+        {
+            self.schedule(50, Event::Elect(at));
+        }
         let (length, response) = match served {
             Ok(served) => served,
             Err(Rejection::Wait) if tries < RETRIES_MAX => {
@@ -553,18 +561,22 @@ impl World {
         sets.map(|set| (set, Request::BufferWrite { key })).collect()
     }
 
-    /// Returns the keys that `txn` writes on each replica set.
-    fn shares(&self, txn: TxnId) -> BTreeMap<SetId, Vec<Key>> {
-        let mut shares = BTreeMap::<SetId, Vec<Key>>::new();
-        for key in &self.clients[&txn].writes {
+    /// Returns the keys that `txn` writes and reads on each replica set.
+    fn shares(&self, txn: TxnId) -> BTreeMap<SetId, Share> {
+        let (client, mut shares) = (&self.clients[&txn], BTreeMap::<SetId, Share>::new());
+        for key in &client.writes {
             for (set, _) in self.write_requests(*key) {
-                shares.entry(set).or_default().push(*key);
+                shares.entry(set).or_default().writes.push(*key);
             }
+        }
+        for key in client.reads.iter().flatten() {
+            let set = self.owners.get(key).copied().unwrap_or(txn as usize % SETS);
+            shares.entry(set).or_default().locked_reads.insert(*key);
         }
         shares
     }
 
-    /// Makes the owners of the keys that `txn` writes its participants in their current terms, and
+    /// Makes the owners of the keys that `txn` uses its participants in their current terms, and
     /// returns their only requests.
     fn write_and_prepare_requests(&mut self, txn: TxnId) -> Vec<(SetId, Request)> {
         let shares = self.shares(txn);
@@ -575,8 +587,8 @@ impl World {
             let participant = Participant { term, has_written: true, ..Participant::default() };
             client.participants.insert(*set, participant);
         }
-        let request = |keys| Request::WriteAndPrepare { keys, writers: writers.clone() };
-        shares.into_iter().map(|(set, keys)| (set, request(keys))).collect()
+        let request = |share| Request::WriteAndPrepare { share, writers: writers.clone() };
+        shares.into_iter().map(|(set, share)| (set, request(share))).collect()
     }
 
     fn add_client(
@@ -598,8 +610,10 @@ impl World {
         // Like the global key, final votes make the races of other rules rarer.
         let tries_one_round =
             self.rules.without.map_or(!txn.is_multiple_of(3), Rule::concerns_final_votes);
+        let locks_reads = !writes.is_empty()
+            && self.rules.without.map_or(txn.is_multiple_of(4), |rule| rule == Rule::LogSharedLocks);
         let prepares_with_writes = tries_one_round
-            && reads.is_empty()
+            && (reads.is_empty() || locks_reads)
             && self.rules.without.map_or(txn.is_multiple_of(2), Rule::concerns_first_requests);
         let client = Client {
             operation,
@@ -653,11 +667,11 @@ impl World {
         let (writers, readers) = (client.writers(), client.readers());
         let is_single_set = client.participants.len() == 1;
         let (stage, requests) = match client.phase {
+            TxnPhase::Reading(0) if client.prepares_with_writes && self.shares(txn).len() > 1 => {
+                (TxnPhase::Preparing, self.write_and_prepare_requests(txn))
+            }
             TxnPhase::Reading(done) if done < client.reads.len() => {
                 (TxnPhase::Reading(done + 1), self.read_requests(txn, &client.reads[done]))
-            }
-            TxnPhase::Reading(_) if client.prepares_with_writes && self.shares(txn).len() > 1 => {
-                (TxnPhase::Preparing, self.write_and_prepare_requests(txn))
             }
             TxnPhase::Reading(_) => return self.enter_phase(txn, TxnPhase::Writing(0)),
             TxnPhase::Writing(done) if done < client.writes.len() => {
@@ -759,7 +773,10 @@ impl World {
                 part.needs_validation = needs_validation;
                 client.rows_read.extend(rows);
             }
-            Response::FinalVote => part.has_final_vote = true,
+            Response::FinalVote(rows) => {
+                part.has_final_vote = true;
+                client.rows_read.extend(rows);
+            }
             Response::Done => part.has_written |= matches!(client.phase, TxnPhase::Writing(_)),
         }
         if !client.awaited.is_empty() {
