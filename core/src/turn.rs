@@ -223,6 +223,7 @@ impl State {
         let Some(shard) = &mut self.replicas.shard else { return false };
         let Some(mut ready) = shard.group.take_ready() else {
             shard.advance();
+            self.transactions.restore_logged_locks(shard);
             return false;
         };
         let group = shard.group.id();
@@ -236,6 +237,7 @@ impl State {
         let Some(shard) = &mut self.replicas.shard else { return true };
         shard.enqueue_committed(ready.committed);
         shard.advance();
+        self.transactions.restore_logged_locks(shard);
         shard.group.applied(shard.applied);
         !shard.has_backlog()
     }

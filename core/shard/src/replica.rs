@@ -60,7 +60,7 @@ use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
 use crate::txn::entry::Compressor;
-use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction, TwoPhaseRecord};
+use crate::txn::ledger::{BucketChange, FinalVote, SharedLock, PreparedTransaction, TwoPhaseRecord};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
@@ -410,7 +410,13 @@ impl ShardReplica {
     pub fn may_serve(&self, now: Now) -> bool {
         self.leader_term == Some(self.group.term())
             && self.group.may_serve(now.mono)
-            && self.rollback_target.is_none()
+            && self.reflects_whole_log()
+    }
+
+    /// Returns whether the store and the ledger have the effects of all entries in the log.
+    #[inline]
+    pub fn reflects_whole_log(&self) -> bool {
+        self.rollback_target.is_none()
             && !self.is_loading
             && self.speculated >= self.group.last_index()
     }
@@ -585,7 +591,7 @@ impl ShardReplica {
         now: Now,
         transaction: TransactionId,
         primary: GroupId,
-        writers: Option<Vec<GroupId>>,
+        final_terms: Option<(Vec<GroupId>, Vec<SharedLock>)>,
         LoggedWrites { writes, history }: LoggedWrites,
         receipt: Option<Receipt>,
     ) -> Result<LogIndex, ProposeError> {
@@ -597,9 +603,9 @@ impl ShardReplica {
         }
         let changes = history.changes_with(&writes);
         let may_be_final = changes <= FINAL_VOTE_CHANGES_MAX || !self.feed.is_recording();
-        let final_vote = writers.filter(|_| may_be_final).map(|writers| {
+        let final_vote = final_terms.filter(|_| may_be_final).map(|(writers, shared_locks)| {
             let timestamp = self.next_stamp(now, FINAL_VOTE_CHANGES_MAX * writers.len() as u64);
-            FinalVote { writers, timestamp }
+            FinalVote { writers, timestamp, shared_locks }
         });
         let (rows, patched) = (writes.len(), self.patch(&writes));
         let entry =

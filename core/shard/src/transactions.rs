@@ -52,6 +52,7 @@ mod follower;
 mod global_writes;
 mod liveness;
 mod locking;
+mod logged_locks;
 pub mod mirror;
 mod missing_writes;
 mod overlay;
@@ -126,6 +127,10 @@ pub struct Transactions {
     /// The records are boxed, because the map moves its values whenever one comes or goes.
     open: SortedMap<TransactionId, Box<OpenTransaction>>,
     pub locks: RowLocks,
+    /// The prepared transactions whose locks outlast their open state.
+    logged_lockers: BTreeSet<TransactionId>,
+    /// The leader term for which `logged_lockers` is complete, or `None` while there is none.
+    logged_lockers_term: Option<Term>,
     pub table_locks: TableLocks,
     reservations: reservation_table::Reservations,
     /// The counter from which local transaction ids are allocated.
@@ -701,10 +706,13 @@ impl Transactions {
             .unwrap_or_default()
     }
 
-    /// Discards a transaction's state and releases its locks and bucket pin.
+    /// Discards a transaction's state and releases its bucket pin. Releases its locks too, unless
+    /// it is prepared with some of them in the log.
     pub fn close(&mut self, id: TransactionId) {
         self.discard(id);
-        self.locks.release(id);
+        if !self.logged_lockers.contains(&id) {
+            self.locks.release(id);
+        }
     }
 
     /// Discards all that the transaction `id` has on this leader except its row locks, and returns

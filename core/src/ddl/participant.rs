@@ -319,7 +319,10 @@ impl State {
             for table in &covered {
                 users.extend(self.transactions.implicit_holders(id, *table, mode));
                 // A transaction that an earlier leader prepared is not among the open ones.
-                users.extend(shard.ledger.writer_to(*table).filter(|_| mode.blocks_writes()));
+                if mode.blocks_writes() {
+                    users.extend(shard.ledger.writer_to(*table));
+                    users.extend(shard.ledger.lockers_in(*table));
+                }
             }
             status.users = users.into_iter().collect();
             blockers.clone_from(&status.users);

@@ -10,7 +10,7 @@ use crate::rebalance::{destination, migration};
 use crate::state::{InstanceHandle, State};
 use crate::transport::held_responses::HeldResponse;
 use crate::txn::commit::participant::{prepare, prepare_at_once, report_decision, resolve_outcome};
-use crate::txn::commit::{self, one_round, outcomes, try_roll_back};
+use crate::txn::commit::{self, one_round, outcomes, point_insert, try_roll_back};
 use crate::txn::locks::{freeze, migration_gate};
 use crate::txn::remote::apply;
 use crate::txn::remote::remote_read::{ReadMode, read, read_at_once};
@@ -56,6 +56,7 @@ pub(super) fn try_handle_request(
         {
             prepare_at_once(state, *transaction, *primary, offer.as_ref(), None)
         }
+        ShardRequest::Insert(share) => Some(point_insert::vote(state, share)),
         ShardRequest::Validate { transaction } if try_roll_back(state, *transaction) => {
             Some(validate(state, *transaction))
         }
@@ -188,6 +189,10 @@ pub async fn handle_request(
         ShardRequest::Prepare { transaction, primary, offer } => {
             let offer = offer.as_ref();
             return boxed(|| prepare(instance, transaction, primary, offer, None, interrupt)).await;
+        }
+        ShardRequest::Insert(share) => {
+            let held = point_insert::vote(&mut instance.borrow_mut(), &share);
+            return held.release().await;
         }
         ShardRequest::SetGate { transaction, admitted } => {
             return instance.borrow_mut().set_gate(transaction, admitted);

@@ -22,6 +22,7 @@ use crate::follower::mirror;
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::message::Reason::NeedsCoordinator;
 use crate::message::StatementOutput;
+use crate::query::distributed::blind_insert::{self, BlindInsert};
 use crate::query::distributed::coordinator;
 use crate::query::local;
 use crate::query::local::attempt::StatementResult;
@@ -32,7 +33,7 @@ use crate::query::statement::Statement;
 use crate::query::statement::side_effects::SideEffects;
 use crate::remote::sender::{Recipient, RemoteCall};
 use crate::replicas::Replicas;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::txn::commit::local_commit::commit_barrier_at;
 use crate::txn::locks::table_owners::Owners;
@@ -130,6 +131,16 @@ pub(super) async fn run(
         }
         boxed(|| sequence_prefetch::run(instance, statement, call.interrupt)).await?;
     }
+    let mut exact_route = None;
+    if first.is_none() && may_insert_blindly(&instance.borrow(), call, statement) {
+        call.interrupt.check()?;
+        route.set(Some(Route::Several));
+        match boxed(|| blind_insert::run(instance, statement, call.interrupt, rows)).await? {
+            BlindInsert::Committed(tag) => return Ok(ExecutionResult::remote(Ok(tag), effects)),
+            BlindInsert::Routed(group) => exact_route = Some(Route::One(group)),
+            BlindInsert::Declined => {}
+        }
+    }
     let followers = FollowerRouter::new(instance, call, statement);
     let timeout = instance.borrow().env.config.times.leader_wait_timeout;
     let now = instance.borrow().env.now.mono;
@@ -161,7 +172,7 @@ pub(super) async fn run(
     }
     loop {
         let progress = match step {
-            Step::Route => Continue(Routed(dispatcher.choose_route()?)),
+            Step::Route => Continue(Routed(dispatcher.choose_route(exact_route.take())?)),
             Step::Follower => dispatcher.offer_to_followers(rows).await?,
             Step::Point | Step::Local => boxed(|| dispatcher.run_locally(rows)).await?,
             Step::Forward(group) => dispatcher.forward(group, rows).await?,
@@ -180,14 +191,21 @@ pub(super) async fn run(
     }
 }
 
+/// Returns whether `statement`, which `call` has requested, begins as a [`blind_insert`].
+fn may_insert_blindly(state: &State, call: &Call<'_>, statement: Statement<'_>) -> bool {
+    blind_insert::applies(state, statement)
+        && check_forwarding(&state.env, &state.replicas, call, Route::Several).is_ok()
+}
+
 impl<'a> Dispatcher<'a> {
-    fn choose_route(&self) -> SqlResult<Placement> {
+    /// Routes the statement, unless its route is `known`.
+    fn choose_route(&self, known: Option<Route>) -> SqlResult<Placement> {
         self.call.interrupt.check()?;
         let state = self.instance.borrow();
         let route = if self.attempts.is_distributed {
             Route::Several
         } else {
-            state.route(&self.statement)
+            known.unwrap_or_else(|| state.route(&self.statement))
         };
         check_forwarding(&state.env, &state.replicas, self.call, route)?;
         self.route.set(Some(route));
@@ -270,7 +288,7 @@ impl<'a> Dispatcher<'a> {
         if self.route.get() != Some(Route::Several) {
             // The statement cannot be forwarded, so the coordinator fetches its rows instead.
             self.attempts.is_distributed = true;
-            self.choose_route()?;
+            self.choose_route(None)?;
         }
         self.publish_local_reads();
         let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;

@@ -539,8 +539,8 @@ impl State {
         let registered = &self.replicas.migration_in(term)?.registered;
         assert!(to.is_none_or(|to| registered.contains(&to)), "{to:?} could still be expelled");
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
-        let is_written = (shard.ledger.prepared().flat_map(|(_, prepared)| &prepared.writes))
-            .any(|write| buckets.contains(&write.bucket));
+        let is_written = (shard.ledger.prepared().flat_map(|(_, prepared)| prepared.buckets()))
+            .any(|bucket| buckets.contains(&bucket));
         assert!(
             !is_written && !shard.store.has_intents(),
             "a logged transaction can change frozen rows"

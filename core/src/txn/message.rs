@@ -12,7 +12,8 @@ use basalt_exec::{FirstRows, KeyRange, RowOrder, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
 use basalt_session::SessionContext;
 use basalt_shard::feed::FeedRetention;
-use basalt_shard::txn::ledger::MigrationPart;
+use basalt_shard::txn::ledger::{MigrationPart, SHARED_LOCKS_SINCE};
+use basalt_shard::txn::receipts::WriteId;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -81,6 +82,9 @@ pub enum ShardRequest {
     /// decides the outcome. With an `offer`, the vote may be
     /// [final](crate::txn::commit::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
+    /// Checks, buffers and prepares one replica set's share of an
+    /// [autocommit insert](crate::txn::commit::point_insert), and responds with a final vote.
+    Insert(Box<InsertShare>),
     /// Closes the transaction's [gate](crate::txn::commit::gates) to all but the `admitted`
     /// transactions, or opens it for `None`. Returns the transactions that its owner must wait for.
     SetGate { transaction: TransactionId, admitted: Option<BTreeSet<TransactionId>> },
@@ -216,6 +220,22 @@ pub struct ApplyBatch {
 
 wire_struct!(ApplyBatch { locks, mode, writes, orders, part, is_last });
 
+/// One replica set's share of an insert whose coordinator has read nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InsertShare {
+    pub transaction: TransactionProgress,
+    /// The ID of the transaction, with the only term in which the share may be prepared.
+    pub id: WriteId,
+    /// The version of each table that the coordinator has planned with.
+    pub versions: Vec<(TableId, CatalogVersion)>,
+    /// The parent rows to lock, which must exist, and the rows to write, which must not.
+    pub batch: ApplyBatch,
+    pub primary: GroupId,
+    pub offer: OneRoundOffer,
+}
+
+wire_struct!(InsertShare { transaction, id, versions, batch, primary, offer });
+
 /// The action of a leader that cannot take a lock of an [`ApplyBatch`] at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnLockConflict {
@@ -251,7 +271,7 @@ impl Wire for OnLockConflict {
 /// A coordinator's request for [final votes](crate::txn::commit::one_round).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneRoundOffer {
-    /// All participants, each of which has writes.
+    /// All participants, each of which logs a vote.
     pub writers: Vec<GroupId>,
     /// The catalog version in which the transaction's definitions hold, if it depends on any.
     pub catalog: Option<CatalogVersion>,
@@ -550,6 +570,10 @@ impl Wire for ShardRequest {
             ShardRequest::Prepare { transaction, primary, offer } => {
                 put!(w, 3, transaction, primary, offer)
             }
+            ShardRequest::Insert(share) => {
+                w.require(SHARED_LOCKS_SINCE);
+                put!(w, 112, share)
+            }
             ShardRequest::QueryVote { transaction } => put!(w, 28, transaction),
             ShardRequest::SetGate { transaction, admitted } => {
                 w.require(GATES_SINCE);
@@ -605,6 +629,7 @@ impl Wire for ShardRequest {
                 primary: Wire::read(r)?,
                 offer: Wire::read(r)?,
             },
+            112 if r.format() >= SHARED_LOCKS_SINCE => ShardRequest::Insert(Wire::read(r)?),
             28 => ShardRequest::QueryVote { transaction: Wire::read(r)? },
             47 if r.format() >= GATES_SINCE => {
                 ShardRequest::SetGate { transaction: Wire::read(r)?, admitted: Wire::read(r)? }

@@ -27,6 +27,7 @@ fn record(body: &Body) -> bool {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",
             ShardRequest::Apply { .. } => "apply",
+            ShardRequest::Insert(_) => "insert",
             ShardRequest::RollBackTo { .. } => "roll back",
             ShardRequest::Decide { .. } => "decide",
             ShardRequest::Sequence(_) => "sequence",

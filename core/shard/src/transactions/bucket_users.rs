@@ -98,14 +98,14 @@ impl Transactions {
     }
 }
 
-/// Returns the transactions in the log that may still change rows of `buckets`, possibly from
-/// earlier terms.
+/// Returns the transactions in the log that have written or locked rows of `buckets`, possibly
+/// in earlier terms.
 fn logged_users<'a>(
     shard: &'a ShardReplica,
     buckets: &'a BTreeSet<BucketId>,
 ) -> impl Iterator<Item = TransactionId> + 'a {
     let prepared = shard.ledger.prepared().filter(|(_, prepared)| {
-        prepared.writes.iter().any(|write| buckets.contains(&write.bucket))
+        prepared.buckets().any(|bucket| buckets.contains(&bucket))
     });
     let large = shard.store.has_intents().then(|| BucketUser::large_commit(shard).id);
     prepared.map(|(id, _)| id).chain(shard.drafts().keys().copied()).chain(large)

@@ -23,7 +23,7 @@ use basalt_types::RowWrite;
 
 use super::{OpenTransaction, Transactions, row_locked};
 use crate::replica::ShardReplica;
-use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_locks};
+use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, write_locks};
 use crate::table_locks::TableLocks;
 
 /// The number of locks beyond which a serializable transaction stops locking the rows that it
@@ -91,16 +91,6 @@ impl Transactions {
                 && held.mode == mode
                 && rows.contains(&held.key)
         });
-    }
-
-    /// Returns whether the transaction has locked a row for which `is_written` returns `false`.
-    pub fn has_other_locks(
-        &self,
-        id: TransactionId,
-        is_written: impl Fn(TableId, &[u8]) -> bool,
-    ) -> bool {
-        let mut rows = self.locks.keys_of(id, u64::MAX).filter(|key| bucket_of(key).is_some());
-        rows.any(|(table, _, key)| !is_written(*table, key.as_slice()))
     }
 
     /// Returns whether the transaction `id` holds a lock on the row `key` that is strong enough for

@@ -554,15 +554,17 @@ impl ShardEntry {
                 w.into_bytes()
             }
             ShardEntry::Prepare { transaction, primary, final_vote, receipt, writes, history } => {
-                let mut w = match receipt {
-                    None => write_header(5, encoded_capacity(writes) + 64),
-                    Some(receipt) => {
-                        let mut w = format::begin_format(PREPARE_RECEIPTS_SINCE);
-                        w.u8(FORWARDED_PREPARE);
-                        receipt.write(&mut w);
-                        w
+                let mut w = match (final_vote, receipt) {
+                    (Some(vote), _) if !vote.shared_locks.is_empty() => {
+                        format::begin_format(super::ledger::SHARED_LOCKS_SINCE)
                     }
+                    (_, Some(_)) => format::begin_format(PREPARE_RECEIPTS_SINCE),
+                    (_, None) => format::begin_base_format(encoded_capacity(writes) + 64),
                 };
+                w.u8(if receipt.is_some() { FORWARDED_PREPARE } else { 5 });
+                if let Some(receipt) = receipt {
+                    receipt.write(&mut w);
+                }
                 transaction.write(&mut w);
                 primary.write(&mut w);
                 final_vote.write(&mut w);

@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
     BucketId, GroupId, LogIndex, TableId, TierBuckets, Timestamp, TransactionId, Wire, wire_struct,
 };
@@ -54,6 +54,7 @@ use basalt_cluster::homes::HOME_BUCKETS;
 use basalt_cluster::topology::LostReplicaset;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::commit_history::CommitHistory;
@@ -92,9 +93,23 @@ pub struct FinalVote {
     pub writers: Vec<GroupId>,
     /// A new timestamp of the participant. The highest in those votes is then the stamp.
     pub timestamp: Timestamp,
+    /// The unwritten rows on which the transaction has `FOR KEY SHARE` locks, such as the parents
+    /// of its foreign keys. They cannot be deleted or moved until it ends, under any leader.
+    pub shared_locks: Vec<SharedLock>,
 }
 
-wire_struct!(FinalVote { writers, timestamp });
+wire_struct!(FinalVote {
+    writers,
+    timestamp,
+    #[since(5)]
+    shared_locks
+});
+
+/// The table, bucket and encoded primary key of one of the [`FinalVote::shared_locks`].
+pub type SharedLock = (TableId, (BucketId, Bytes));
+
+/// The first format with [`FinalVote::shared_locks`].
+pub const SHARED_LOCKS_SINCE: FormatVersion = FormatVersion(5);
 
 impl PreparedTransaction {
     /// Returns the replica sets without which the outcome may remain unknown.
@@ -105,6 +120,17 @@ impl PreparedTransaction {
     /// Returns one of the [deciders](PreparedTransaction::deciders) that is among `groups`.
     pub fn decider_in(&self, groups: &[GroupId]) -> Option<GroupId> {
         self.deciders().iter().copied().find(|group| groups.contains(group))
+    }
+
+    /// Returns the [`FinalVote::shared_locks`], if the vote is final.
+    pub fn shared_locks(&self) -> &[SharedLock] {
+        self.final_vote.as_ref().map_or(&[], |vote| &vote.shared_locks)
+    }
+
+    /// Returns the buckets of the logged writes and locks, possibly with duplicates.
+    pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
+        let locked = self.shared_locks().iter().map(|(_, (bucket, _))| *bucket);
+        self.writes.iter().map(|write| write.bucket).chain(locked)
     }
 
     /// Returns the tables that the transaction writes, possibly with duplicates.
@@ -409,6 +435,14 @@ impl Ledger {
         let from = (table, BucketId(0), Key::new(&[]));
         let first = self.writers.range(from..).next();
         first.filter(|((written, ..), _)| *written == table).map(|(_, id)| *id)
+    }
+
+    /// Returns the prepared transactions that have logged a lock on a row of `table`.
+    pub fn lockers_in(&self, table: TableId) -> impl Iterator<Item = TransactionId> {
+        let has_lock = move |prepared: &PreparedTransaction| {
+            prepared.shared_locks().iter().any(|(locked, _)| *locked == table)
+        };
+        self.prepared().filter(move |(_, prepared)| has_lock(prepared)).map(|(id, _)| id)
     }
 
     /// Returns a prepared transaction that writes the same key as one of `writes`, or has intents

@@ -9,8 +9,9 @@
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
 //! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica
 //! sets and round trips that a statement needs. A large query starts [`streaming`] its rows before
-//! it ends.
+//! it ends. An insert of one row first tries to do without reads, as a [`blind_insert`].
 
+pub mod blind_insert;
 pub mod coordinator;
 pub mod deferred_fk;
 mod direct_load;

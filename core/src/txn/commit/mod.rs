@@ -22,6 +22,7 @@ pub mod large_commit;
 pub mod local_commit;
 pub mod one_round;
 pub mod outcomes;
+pub mod point_insert;
 pub mod participant;
 pub mod restart;
 pub mod unsent_writes;

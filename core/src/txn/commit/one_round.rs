@@ -1,9 +1,9 @@
 //! The commit of a distributed transaction in one round of replication.
 //!
 //! Two-phase commit needs its second round because reads are validated after the prepares. If a
-//! participant has written every row that it has read or locked, its prepare record already
-//! protects them, and its vote is [final](basalt_shard::txn::ledger::FinalVote). A transaction has
-//! committed as soon as the final votes of all participants are durable:
+//! participant has written every row that it has read, and can log its locks on all others, its
+//! prepare record protects them, and its vote is [final](basalt_shard::txn::ledger::FinalVote). A
+//! transaction has committed as soon as the final votes of all participants are durable:
 //!
 //! ```text
 //!   client      coordinator         primary               other writer
@@ -37,7 +37,7 @@ use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{Transactions, transaction_lost};
-use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
+use basalt_shard::txn::ledger::{FinalVote, SHARED_LOCKS_SINCE, SharedLock, TwoPhaseRecord};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_types::RowWrite;
 
@@ -252,17 +252,22 @@ pub fn fence(state: &mut State, id: TransactionId) {
     }
 }
 
-/// Returns whether the transaction `id` has read or locked rows on this leader other than those of
-/// `writes`. Its prepare entry protects only the written rows from a leader change.
-pub fn depends_on_other_rows(
+/// Returns the locks that the prepare entry of the transaction `id` must log beside its `writes` to
+/// protect all rows that it depends on. Returns `None` if no entry can, so that the vote is not
+/// final.
+pub fn locks_for_final_vote(
+    replicas: &Replicas,
     transactions: &Transactions,
     id: TransactionId,
     writes: &[RowWrite],
-) -> bool {
+) -> Option<Vec<SharedLock>> {
     let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
     let is_written = |table, key: &[u8]| written.contains(&(table, key));
-    transactions.has_other_locks(id, is_written)
-        || !transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written))
+    if !transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written)) {
+        return None;
+    }
+    let locks = transactions.locks_to_log(id, is_written)?;
+    (locks.is_empty() || replicas.cluster_format() >= SHARED_LOCKS_SINCE).then_some(locks)
 }
 
 /// Returns whether the vote of this leader for the transaction `id` is likely to be final.
@@ -274,6 +279,6 @@ pub fn expects_final_vote(
 ) -> bool {
     unsent.only_writes(replicas.own_group()).is_some_and(|mut writes| {
         writes.extend(transactions.writes_of(id).into_iter().flat_map(|of| of.newest_writes()));
-        !depends_on_other_rows(transactions, id, &writes)
+        locks_for_final_vote(replicas, transactions, id, &writes).is_some()
     })
 }

@@ -16,7 +16,7 @@ use basalt_storage::Store;
 
 use super::large_commit::{LargeCommitError, lock_and_validate};
 use super::one_round;
-use super::one_round::{RecoveredOutcome, depends_on_other_rows};
+use super::one_round::{RecoveredOutcome, locks_for_final_vote};
 use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
 use crate::replicas::Replicas;
@@ -386,10 +386,10 @@ impl State {
         let entry = validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
         self.admit(Store::memory_for(&entry.writes))?;
         self.disk_space.check(&self.env, &self.replicas, &entry.writes)?;
-        let has_read = depends_on_other_rows(&self.transactions, id, &entry.writes);
-        let offer =
-            offer.filter(|offer| !has_read && !self.replicas.has_newer_catalog(offer.catalog));
-        let writers = offer.map(|offer| offer.writers.clone());
+        let locks = locks_for_final_vote(&self.replicas, &self.transactions, id, &entry.writes);
+        let has_read = locks.as_ref().is_none_or(|locks| !locks.is_empty());
+        let offer = offer.filter(|offer| !self.replicas.has_newer_catalog(offer.catalog));
+        let final_terms = offer.zip(locks).map(|(offer, locks)| (offer.writers.clone(), locks));
         let now = self.env.now;
         let shard = self
             .replicas
@@ -398,8 +398,12 @@ impl State {
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
         basalt_runtime::sometimes!("transaction: prepared in one of several replica sets");
-        let index = shard.prepare(now, id, primary, writers, entry, receipt.cloned());
-        Ok((Some(index.map_err(|_| transaction_lost())?), has_read))
+        let index = shard.prepare(now, id, primary, final_terms, entry, receipt.cloned());
+        let index = index.map_err(|_| transaction_lost())?;
+        if has_read && self.replicas.final_vote(id).is_some() {
+            self.transactions.keep_logged_locks(id);
+        }
+        Ok((Some(index), has_read))
     }
 
     /// Appends the entry with the `outcome` of the transaction `id`, and wakes its waiters. Returns
@@ -452,7 +456,7 @@ impl State {
             keeps_decision.then_some(true),
             "the record of {id:?} after its end"
         );
-        self.transactions.close(id);
+        self.transactions.close_prepared(id);
         let leader = self.replicas.current_leader_state_mut();
         let two_phase = &mut leader.expect("a serving leader has the state of its term").two_phase;
         if keeps_decision {
@@ -522,7 +526,8 @@ impl State {
 /// Asserts that the rows of the `prepared` transaction `id` have stayed in this replica set, and
 /// that no other transaction has prepared a write to them.
 fn assert_holds_rows(ledger: &Ledger, id: TransactionId, prepared: &PreparedTransaction) {
-    assert!(ledger.owns_rows(&prepared.writes), "a bucket has left while {id:?} was prepared");
+    let is_owned = prepared.buckets().all(|bucket| ledger.owns(bucket));
+    assert!(is_owned, "a bucket has left while {id:?} was prepared");
     // Prepared intents count as a write to every row of their tables.
     if !ledger.has_prepared_intents() {
         let other = ledger.conflicting_writer(&prepared.writes, Some(id));
