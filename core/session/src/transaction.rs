@@ -2,9 +2,12 @@
 //! work that it has deferred. Its reads and writes are stored with the rows.
 
 pub(crate) mod delegation;
+mod first_query;
 mod guest;
 mod mirror;
 mod restart;
+
+pub use first_query::FirstQuery;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,6 +119,11 @@ pub struct Transaction {
     /// Whether the next statement must read the snapshot of the first query, although that is not a
     /// global one.
     keeps_snapshot: Cell<bool>,
+    /// The first query, until the transaction's replica sets have been recorded under it.
+    pub first_query: Cell<Option<FirstQuery>>,
+    /// Whether the transaction reads the snapshot of one leader, although its database has several.
+    /// It must take a global snapshot before it reads from another.
+    pub expects_one_set: Cell<bool>,
     /// Whether the client has rolled back to a savepoint.
     has_rolled_back: Cell<bool>,
     /// Whether a statement has done more than read, even if it was rolled back.
@@ -267,6 +275,8 @@ impl Transaction {
             last_report: Cell::default(),
             is_read_committed: Cell::new(false),
             keeps_snapshot: Cell::new(false),
+            first_query: Cell::new(None),
+            expects_one_set: Cell::new(false),
             has_rolled_back: Cell::new(false),
             has_left_snapshot: Cell::new(false),
             snapshot: Cell::new(SnapshotRef::NEWEST),
@@ -350,7 +360,7 @@ impl Transaction {
             has_global_snapshot: self.has_global_snapshot(),
             snapshot_holder,
             snapshot: self.snapshot.get(),
-            keeps_snapshot: self.keeps_snapshot.get(),
+            keeps_snapshot: self.keeps_snapshot.get() || self.expects_one_set.get(),
             reservation: self.reservation.get(),
             may_be_replayed: self.may_be_replayed.get(),
         }
@@ -541,6 +551,15 @@ impl Transaction {
     /// Returns whether the transaction has started to change the catalog.
     pub fn has_draft(&self) -> bool {
         self.draft.borrow().is_some()
+    }
+
+    /// Returns whether the transaction has run no statement on any replica set.
+    pub fn awaits_first_query(&self) -> bool {
+        self.first_query.get().is_none()
+            && !self.has_left_snapshot.get()
+            && !self.has_global_snapshot()
+            && self.participant_count() == 0
+            && self.mirror().is_none()
     }
 
     /// Returns whether the transaction has not even attempted a statement.
@@ -797,6 +816,7 @@ impl Transaction {
             return;
         }
         self.has_left_snapshot.set(true);
+        self.expects_one_set.set(false);
         self.keeps_snapshot.set(false);
         if self.shared_snapshot.take().is_some_and(|shared| shared.guard.is_some()) {
             self.reads.set(ReadConsistency::Consistent);

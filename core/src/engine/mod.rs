@@ -89,7 +89,7 @@ use crate::txn::commit::definitions::finish_definition_reads;
 use crate::txn::commit::{self, definitions};
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::reads::ring_reads::reads_ring_only;
-use crate::txn::snapshots::{exported_snapshot, past_snapshot};
+use crate::txn::snapshots::{exported_snapshot, one_set, past_snapshot};
 use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -311,6 +311,7 @@ impl StatementEngine for InstanceEngine {
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
         choose_snapshot(call.context, call.prepared);
+        one_set::predict(state, call);
         match preparation::next_step(state, call, preparation::Step::Begin) {
             Ok(preparation::Step::Dispatch) => {}
             Ok(_) => return FastPathResult::MustWait,
@@ -354,6 +355,7 @@ impl StatementEngine for InstanceEngine {
     fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome> {
         boxed(move || async move {
             choose_snapshot(call.context, call.prepared);
+            one_set::predict(&self.instance.borrow(), call);
             let Call { context, prepared, params, interrupt } = *call;
             if let Some(transaction) = mirror::reads::leaving(call)
                 && let Err(error) =
@@ -387,6 +389,7 @@ impl StatementEngine for InstanceEngine {
     }
 
     fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
+        one_set::record_end(&mut self.instance.borrow_mut().txn, transaction, true);
         if transaction.has_draft() {
             return FastPathResult::MustWait;
         }
@@ -399,6 +402,7 @@ impl StatementEngine for InstanceEngine {
         interrupt: &'a Interrupt,
     ) -> Task<'a, Outcome> {
         boxed(move || async move {
+            one_set::record_end(&mut self.instance.borrow_mut().txn, transaction, true);
             self.wait_for_rollback(transaction).await;
             if !transaction.has_draft() {
                 return query::commit::commit(&self.instance, transaction, interrupt).await;
@@ -410,6 +414,7 @@ impl StatementEngine for InstanceEngine {
     }
 
     fn roll_back(&self, transaction: &Transaction) {
+        one_set::record_end(&mut self.instance.borrow_mut().txn, transaction, false);
         match transaction.has_draft() {
             true => ddl::commit::roll_back(&self.instance, transaction),
             false => commit::roll_back(&self.instance, transaction),
@@ -771,6 +776,7 @@ fn is_ready(
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
     route.is_none_or(|route| route == here)
         && state.may_start_now(*statement)
+        && !one_set::is_refused_here(&state.replicas, transaction.map(|own| &**own))
         && !transaction.is_some_and(|own| {
             own.needs_validation_after(state.replicas.own_group()) && !reads_ring_only(prepared)
         })

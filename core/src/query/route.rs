@@ -52,6 +52,27 @@ pub struct PredictedAccess {
 
 /// Returns the route of a statement, or `None` if only a dry run can find its buckets.
 pub fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> {
+    route_without_dry_run(replicas, statement).map(|route| within_snapshot(statement, route))
+}
+
+/// Returns `route`, unless it leaves the [one replica set](crate::txn::snapshots::one_set) on which
+/// the transaction of `statement` has its snapshot. Only a coordinator can extend that.
+#[inline(always)]
+fn within_snapshot(statement: &Statement<'_>, route: Route) -> Route {
+    match (route, &statement.context.transaction) {
+        (Route::One(group), Some(transaction))
+            if transaction.expects_one_set.get()
+                && !transaction.involves_only(group)
+                && !reads_ring_only(statement.prepared) =>
+        {
+            Route::Several
+        }
+        _ => route,
+    }
+}
+
+#[inline(always)]
+fn route_without_dry_run(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> {
     if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
         // Only this instance has the catalog that the statement was planned against.
         return Some(Route::Several);
@@ -151,6 +172,7 @@ pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>)
     };
     (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
         && may_take_snapshot(statement)
+        && !context.transaction.as_ref().is_some_and(|own| own.expects_one_set.get())
         && !reads_ring_only(statement.prepared)
         && (replicas.bucket_map.sole_owner().is_none() || has_unlisted_copy())
         && !is_on_one_leader()
@@ -199,7 +221,7 @@ fn nearest_group(replicas: &Replicas, statement: &Statement<'_>) -> GroupId {
         // and a replica set without buckets refuses to prepare.
         return global_copy_for(replicas, transaction);
     }
-    let usable = transaction.filter(|of| of.has_global_snapshot()).map(|of| of.usable_groups());
+    let usable = transaction.filter(|of| of.has_global_snapshot() || of.expects_one_set.get()).map(|of| of.usable_groups());
     usable.filter(|groups| !groups.contains(&own)).and_then(|of| of.first().copied()).unwrap_or(own)
 }
 
@@ -271,12 +293,13 @@ impl State {
             return Route::One(nearest_group(&self.replicas, statement));
         };
         let owners = predicted_groups(&self.replicas, &access, statement);
-        match owners.len() {
+        let route = match owners.len() {
             0 | 1 => Route::One(
                 owners.first().copied().unwrap_or_else(|| nearest_group(&self.replicas, statement)),
             ),
             _ => Route::Several,
-        }
+        };
+        within_snapshot(statement, route)
     }
 
     /// Returns the buckets that a dry run of the statement accesses.

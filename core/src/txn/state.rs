@@ -6,7 +6,7 @@ use std::rc::Rc;
 use basalt_base::{GroupId, LogIndex, SqlResult, Term};
 use basalt_runtime::{Mono, Resolver};
 use basalt_session::horizon::Horizon;
-use basalt_session::{CommitBarrier, SharedSnapshot};
+use basalt_session::{CommitBarrier, FirstQuery, SharedSnapshot};
 
 /// An instance's state as the coordinator of its sessions' commits and snapshots.
 #[derive(Default)]
@@ -22,6 +22,9 @@ pub struct TxnState {
     /// A token of which each task that is about to release locks on other instances holds a copy.
     pub(super) unsent_releases: Rc<()>,
     pub(super) snapshot_readers: WaitingReaders,
+    /// The number of transactions with each first query that have stayed on
+    /// [one replica set](crate::txn::snapshots::one_set), or `None` once any has not.
+    pub(super) one_set_streaks: BTreeMap<FirstQuery, Option<u8>>,
 }
 
 impl TxnState {

@@ -80,6 +80,11 @@ impl Settings {
         self.read_only && !self.is_read_committed
     }
 
+    /// Returns whether the current transaction is `DEFERRABLE`.
+    pub fn is_deferrable(&self) -> bool {
+        self.raw(definitions::position("transaction_deferrable")) == "on"
+    }
+
     /// Returns the engine that `default_table_access_method` selects.
     pub fn default_engine(&self) -> Option<basalt_types::schema::Engine> {
         let name = self.raw(definitions::position("default_table_access_method"));

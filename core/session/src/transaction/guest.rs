@@ -32,6 +32,7 @@ impl Transaction {
         self.has_other_participants.set(progress.has_other_participants);
         self.is_read_committed.set(progress.is_read_committed);
         self.keeps_snapshot.set(progress.keeps_snapshot);
+        self.expects_one_set.set(progress.keeps_snapshot && !progress.is_read_committed);
         self.snapshot.set(progress.snapshot);
         self.reservation.set(progress.reservation);
         self.draws.get_mut().is_recording = true;

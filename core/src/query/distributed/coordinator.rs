@@ -35,6 +35,7 @@ use super::{deferred_fk, direct_load, stages};
 use crate::fiber::FiberConfig;
 use crate::message::WaitingSession;
 use crate::query::local::streaming::closed_outcome;
+use crate::txn::snapshots::one_set;
 use crate::query::route::{keeps_snapshot_on_one_leader, may_take_snapshot, predicted_groups};
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::{Statement, is_read_only};
@@ -231,6 +232,7 @@ async fn run_in_transaction(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
+    let was_on_one_set = one_set::abandon(&mut instance.borrow_mut().txn, transaction);
     let may_take_snapshot = may_take_snapshot(&statement);
     // Until the client has seen a row, the transaction can start over after any conflict.
     let may_start_over = may_take_snapshot && !transaction.has_read();
@@ -251,7 +253,7 @@ async fn run_in_transaction(
         || is_paged(statement, rows);
     // A new snapshot would show commits that followed the transaction's first query.
     let needs_snapshot =
-        is_report && !keeps_snapshot_on_one_leader(&instance.borrow().replicas, &statement);
+        (is_report || was_on_one_set) && !keeps_snapshot_on_one_leader(&instance.borrow().replicas, &statement);
     let shared_kind = shared_snapshot::kind_for(statement.context).filter(|_| may_start_over);
     loop {
         let result = if let Some(kind) = shared_kind {

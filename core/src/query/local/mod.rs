@@ -52,6 +52,7 @@ use self::finish_attempt::{buffer_large_writes, commit_large, in_doubt_conflict}
 use self::streaming::outlives_schema_changes;
 use super::planning::must_wait_for_catalog;
 use super::route::must_take_global_snapshot;
+use crate::txn::snapshots::one_set;
 use super::statement::Statement;
 use crate::cold::spill;
 use crate::env::Env;
@@ -105,8 +106,16 @@ pub fn try_run(
 pub fn may_start_forwarded(state: &State, statement: Statement<'_>) -> bool {
     state.may_start_now(statement)
         && !must_wait_for_catalog(&state.replicas, statement.prepared)
-        && !must_take_global_snapshot(&state.replicas, &statement)
+        && !lacks_snapshot(&state.replicas, &statement)
         && check_definitions(&state.replicas, statement.prepared, statement.context).is_ok()
+}
+
+/// Returns whether `statement` needs a global snapshot, although it was routed here as if this
+/// leader's own would do.
+#[inline(always)]
+fn lacks_snapshot(replicas: &Replicas, statement: &Statement<'_>) -> bool {
+    must_take_global_snapshot(replicas, statement)
+        || one_set::is_refused_here(replicas, statement.context.transaction.as_deref())
 }
 
 /// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
@@ -180,8 +189,7 @@ pub async fn run(
         if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
         }
-        if must_take_global_snapshot(&instance.borrow().replicas, &statement) {
-            // The statement was routed while this was the only replica set.
+        if lacks_snapshot(&instance.borrow().replicas, &statement) {
             return Some((Err(SqlError::needs_coordinator()), None));
         }
         let reached = statement.side_effects.reached_tables.borrow().clone();

@@ -3,6 +3,7 @@
 
 pub mod exported_snapshot;
 pub mod global_snapshot;
+pub mod one_set;
 pub mod past_snapshot;
 pub mod pending_snapshot;
 pub mod shared_snapshot;
