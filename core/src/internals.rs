@@ -22,7 +22,7 @@ pub use crate::query::message::FragmentResponse;
 pub use crate::security::logins::salt_secret;
 use crate::state::InstanceHandle;
 pub use crate::timers::{SWEEP_MIN_TIMERS, Timers};
-pub use crate::txn::message::{ApplyBatch, OnLockConflict, OneRoundOffer};
+pub use crate::txn::message::{ApplyBatch, InsertShare, OnLockConflict, OneRoundOffer};
 pub use crate::verify::message::VerifyRequest;
 
 impl Instance {

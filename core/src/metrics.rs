@@ -23,7 +23,8 @@ const ENCODING_BYTES_KEPT: usize = 512 << 10;
 pub struct MetricsCollector {
     /// The counters and histograms. Gauges are filled in when the metrics are requested.
     pub metrics: Metrics,
-    booted: Mono,
+    /// The startup time on the monotonic clock.
+    pub booted: Mono,
     /// The startup time, in microseconds since 2000-01-01 UTC.
     pub started: i64,
     /// The statements whose responses wait for a commit, ordered by log index.

@@ -441,6 +441,7 @@ impl RoutineContext<'_> {
             return;
         }
         let actions = self.context.channels.statement_actions.borrow_mut().take();
+        let listens = actions.iter().any(|action| matches!(action, ChannelAction::Listen(_)));
         let notifications = actions.into_iter().filter_map(|action| match action {
             ChannelAction::Notify { channel, payload } => {
                 let (pid, database) = (self.context.values.backend_pid, self.context.database);
@@ -451,7 +452,11 @@ impl RoutineContext<'_> {
                 None
             }
         });
-        self.block_on(self.engine.notify(notifications.collect()));
+        let notifications = notifications.collect();
+        if listens {
+            self.block_on(self.engine.announce_listener());
+        }
+        self.block_on(self.engine.notify(notifications));
     }
 
     /// Returns the current transaction.

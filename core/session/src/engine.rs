@@ -297,6 +297,12 @@ pub trait StatementEngine: 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Waits until every instance sends notifications on the channels on which a session has just
+    /// started to listen.
+    fn announce_listener(&self) -> Task<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Delivers notifications to all listening sessions in the cluster.
     fn notify(&self, notifications: Vec<Notification>) -> Task<'_, ()> {
         let _ = notifications;

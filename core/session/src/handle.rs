@@ -131,6 +131,11 @@ impl SessionHandle {
         }
     }
 
+    /// Returns the channels on which the session listens.
+    pub fn listening_channels(&self) -> Vec<String> {
+        self.shared.channels.names()
+    }
+
     /// Terminates the session if it listens on a channel, because it may have missed a
     /// notification.
     pub fn lose_notifications(&self) {

@@ -1,7 +1,7 @@
 //! `LISTEN`, `NOTIFY` and `UNLISTEN`.
 //!
 //! A transaction's channel actions are buffered until its commit is durable. Its notifications are
-//! then broadcast to all instances, without duplicates:
+//! then sent to all listeners, without duplicates:
 //!
 //! ```text
 //!   BEGIN   NOTIFY jobs, '7'   NOTIFY jobs, '7'   COMMIT ──► once, to every listener on jobs
@@ -281,6 +281,7 @@ impl<E: Engine> Session<E> {
         let durable = self.wait_for_commit().await;
         durable.inspect_err(|error| self.abandon_channel_actions(&action, error))?;
         let (pid, database) = (self.context.values.backend_pid, self.context.database);
+        let listens = action.iter().any(|action| matches!(action, ChannelAction::Listen(_)));
         let mut notifications = Vec::new();
         for (position, action) in action.into_iter().enumerate() {
             if let ChannelAction::Notify { channel, payload } = action {
@@ -288,6 +289,9 @@ impl<E: Engine> Session<E> {
             } else {
                 self.context.channels.apply(action);
             }
+        }
+        if listens {
+            self.engine.announce_listener().await;
         }
         if !notifications.is_empty() {
             // Remove duplicates, keeping the first occurrence of each notification.

@@ -84,6 +84,11 @@ impl Clients {
         notifications.iter().for_each(|notification| sessions.notify(notification));
     }
 
+    /// Returns the channels on which the local sessions listen, possibly with duplicates.
+    pub fn listening_channels(&self) -> Vec<String> {
+        self.open.values().flat_map(SessionHandle::listening_channels).collect()
+    }
+
     /// Terminates the sessions that listen on a channel, because they may have missed a
     /// notification.
     pub fn terminate_listeners(&self) {

@@ -228,8 +228,13 @@ pub async fn dispatch(
         RequestKind::Verify(request) => {
             boxed(|| crate::verify::replica::handle_request(instance, request, interrupt)).await
         }
-        RequestKind::Notify(notifications) => {
-            instance.borrow().clients.notify(&notifications);
+        RequestKind::Notify { notifications, asker } => {
+            let state = &mut *instance.borrow_mut();
+            state.clients.notify(&notifications);
+            asker.map_or(ResponseKind::Done, |sender| crate::notify::interest::answer(state, sender))
+        }
+        RequestKind::Listening { instance: peer } => {
+            instance.borrow_mut().notifications.revoke_lease(peer);
             ResponseKind::Done
         }
         RequestKind::NotificationsLost => {

@@ -543,6 +543,10 @@ impl StatementEngine for InstanceEngine {
         boxed(|| notify::admit_sender(&self.instance, channels, interrupt))
     }
 
+    fn announce_listener(&self) -> Task<'_, ()> {
+        boxed(|| notify::interest::announce_listener(&self.instance))
+    }
+
     fn notify(&self, all: Vec<Notification>) -> Task<'_, ()> {
         boxed(|| notify::notify(&self.instance, all))
     }

@@ -36,6 +36,9 @@ use crate::query::message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
 use crate::verify::message::{VerifyRequest, VerifyResponse};
 
+/// The first format in which instances report the channels of their listeners.
+const CHANNELS_SINCE: FormatVersion = FormatVersion(5);
+
 /// The tag of [`RequestKind::Execute`] and of [`ResponseKind::Executed`].
 const EXECUTE: u8 = 240;
 
@@ -146,8 +149,16 @@ pub enum RequestKind {
     },
     /// An advisory lock request.
     Advisory(AdvisoryRequest),
-    /// Delivers `NOTIFY` notifications to the recipient's listening sessions.
-    Notify(Vec<Notification>),
+    /// Delivers `NOTIFY` notifications to the recipient's listening sessions. With an `asker`, which
+    /// is the sender, the response has the recipient's [channels](crate::notify::interest).
+    Notify {
+        notifications: Vec<Notification>,
+        asker: Option<InstanceId>,
+    },
+    /// Makes the recipient forget the channels of `instance`, which has a new listener.
+    Listening {
+        instance: InstanceId,
+    },
     /// Terminates the recipient's listening sessions, because they may have missed a notification.
     NotificationsLost,
     /// A request about a plugin, or to one of its services.
@@ -380,9 +391,15 @@ impl RequestKind {
                 w.u8(14);
                 inner.write(w);
             }
-            RequestKind::Notify(notifications) => {
+            RequestKind::Notify { notifications, asker } => {
                 w.u8(15);
                 notifications.write(w);
+                w.field_since(CHANNELS_SINCE, asker);
+            }
+            RequestKind::Listening { instance } => {
+                w.require(CHANNELS_SINCE);
+                w.u8(112);
+                instance.write(w);
             }
             RequestKind::ReadIndex { group } => {
                 w.u8(16);
@@ -517,7 +534,13 @@ impl RequestKind {
             12 => RequestKind::Signal { pid: r.u32()?, signal: Wire::read(r)? },
             13 => RequestKind::Shard { group: Wire::read(r)?, request: Wire::read(r)? },
             14 => RequestKind::Advisory(Wire::read(r)?),
-            15 => RequestKind::Notify(Wire::read(r)?),
+            15 => RequestKind::Notify {
+                notifications: Wire::read(r)?,
+                asker: r.field_since(CHANNELS_SINCE)?,
+            },
+            112 if r.format() >= CHANNELS_SINCE => {
+                RequestKind::Listening { instance: Wire::read(r)? }
+            }
             16 => RequestKind::ReadIndex { group: Wire::read(r)? },
             60 => {
                 RequestKind::SnapshotPosition { group: Wire::read(r)?, transaction: Wire::read(r)? }
@@ -671,6 +694,8 @@ pub enum ResponseKind {
     PrepareDelayed,
     /// The progress of a table lock or of an uncommitted schema change.
     Draft(DraftStatus),
+    /// The hashes of the channels on which the sessions of an instance listen.
+    Channels(std::collections::BTreeSet<u16>),
     /// A [`RequestKind::Write`] was not executed, and may be retried with an id that names this
     /// term and commit index.
     LogPosition {
@@ -766,6 +791,11 @@ impl ResponseKind {
             }
             ResponseKind::StillRunning => w.u8(6),
             ResponseKind::NeedsPrepare => w.u8(20),
+            ResponseKind::Channels(hashes) => {
+                w.require(CHANNELS_SINCE);
+                w.u8(112);
+                hashes.write(w);
+            }
             ResponseKind::MigrationAbandoned => w.u8(77),
             ResponseKind::PrepareDelayed => {
                 w.require(crate::txn::message::GATES_SINCE);
@@ -905,6 +935,7 @@ impl ResponseKind {
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
             20 => ResponseKind::NeedsPrepare,
+            112 if r.format() >= CHANNELS_SINCE => ResponseKind::Channels(Wire::read(r)?),
             77 => ResponseKind::MigrationAbandoned,
             38 if r.format() >= crate::txn::message::GATES_SINCE => ResponseKind::PrepareDelayed,
             40 => ResponseKind::Draft(Wire::read(r)?),

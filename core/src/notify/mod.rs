@@ -1,4 +1,4 @@
-//! Delivery of `NOTIFY` to the listeners of all instances.
+//! Delivery of `NOTIFY` to the instances that have an [`interest`] in its channel.
 //!
 //! Notifications are not logged, so a failure can lose them. A client learns that it must poll
 //! again only from a closed connection, so listeners that may have missed one are terminated:
@@ -11,6 +11,7 @@
 //!   terminates its listeners when a notifier stays offline.
 //! - An instance that has no ring leader for long cannot learn of that, and terminates them too.
 
+pub mod interest;
 pub mod state;
 
 use std::collections::BTreeSet;
@@ -22,10 +23,11 @@ use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
+use self::interest::other_member_ids;
 use self::state::NotificationDelivery;
 use crate::env::Env;
 use crate::errors::no_leader;
-use crate::message::{RequestKind, ResponseKind};
+use crate::message::{RequestKind, ResponseKind, format4};
 use crate::replicas::Replicas;
 use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::rpc::client::call_leader;
@@ -128,16 +130,50 @@ pub async fn notify(instance: &InstanceHandle, notifications: Vec<Notification>)
             bytes += size_of::<Notification>() + channel.len() + payload.len();
             batch.push(notification);
         }
-        deliver(instance, &online, &RequestKind::Notify(batch)).await;
+        deliver_batch(instance, &online, batch).await;
     }
+}
+
+/// Sends `notifications` to those of `peers` that may listen on one of their channels.
+async fn deliver_batch(
+    instance: &InstanceHandle,
+    peers: &BTreeSet<InstanceId>,
+    notifications: Vec<Notification>,
+) {
+    let hashes = notifications.iter().map(|one| interest::channel_hash(&one.channel)).collect();
+    let (mut recipients, mut asker) = (BTreeSet::new(), None);
+    {
+        let state = instance.borrow();
+        for peer in peers {
+            let is_heard = state.notifications.is_heard(*peer, &hashes, state.env.now.mono);
+            if is_heard != Some(false) {
+                recipients.insert(*peer);
+            }
+            if is_heard.is_none() && !format4::applies(state.replicas.cluster_format()) {
+                asker = Some(state.env.instance_id());
+            }
+        }
+    }
+    deliver(instance, &recipients, &RequestKind::Notify { notifications, asker }).await;
 }
 
 /// Sends `request` to `peers`, and schedules a loss report for each that does not acknowledge it.
 async fn deliver(instance: &InstanceHandle, peers: &BTreeSet<InstanceId>, request: &RequestKind) {
-    let deadline = instance.borrow().env.now.mono + NOTIFY_TIMEOUT;
-    let mut outcomes = broadcast(instance, peers, request, deadline).await;
-    outcomes.retain(|_, outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
-    instance.borrow_mut().notifications.missed.extend(outcomes.into_keys());
+    let (sent, revocations) = {
+        let state = instance.borrow();
+        (state.env.now.mono, state.notifications.revocations)
+    };
+    let outcomes = broadcast(instance, peers, request, sent + NOTIFY_TIMEOUT).await;
+    let delivery = &mut instance.borrow_mut().notifications;
+    for (peer, outcome) in outcomes {
+        match outcome {
+            RpcOutcome::Response(ResponseKind::Done) => {}
+            RpcOutcome::Response(ResponseKind::Channels(hashes)) => {
+                delivery.record_answer(peer, hashes, sent, revocations);
+            }
+            _ => delivery.missed.extend([peer]),
+        }
+    }
 }
 
 /// Terminates the local listeners if another instance may have lost notifications, and sends the
@@ -248,12 +284,6 @@ impl NotificationDelivery {
         *since = since.or(Some(now)).filter(|_| !has_leader);
         since.take_if(|since| now.since(*since) >= timeout).is_some()
     }
-}
-
-fn other_member_ids(env: &Env, replicas: &Replicas) -> BTreeSet<InstanceId> {
-    let instances = replicas.ring.iter().flat_map(|ring| ring.state.instances.values());
-    let members = instances.filter(|instance| instance.is_member()).map(|instance| instance.id);
-    members.filter(|id| *id != env.instance_id()).collect()
 }
 
 /// Returns the index of the ring entry that made this instance a notifier, if it is one.

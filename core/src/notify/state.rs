@@ -32,4 +32,16 @@ pub struct NotificationDelivery {
     pub(super) observed_at: LogIndex,
     /// The start of the current timeout for finding a ring leader, if there is none.
     pub(super) leaderless_since: Option<Mono>,
+    /// The [channels](super::interest) that each peer has last reported.
+    pub(super) leases: BTreeMap<InstanceId, ChannelLease>,
+    /// The number of times that any peer has revoked a lease.
+    pub(super) revocations: u64,
+    /// The time until which each sender may rely on the channels that this instance has reported.
+    pub(super) grants: BTreeMap<InstanceId, Mono>,
+}
+
+/// A peer's promise that its sessions listen on no other channels.
+pub(super) struct ChannelLease {
+    pub(super) hashes: BTreeSet<u16>,
+    pub(super) until: Mono,
 }

@@ -23,6 +23,7 @@ fn record(body: &Body) -> bool {
         RequestKind::Execute(request) if request.has_user_code() => "call",
         RequestKind::Execute(request) if request.result_bytes_max.is_some() => "batch",
         RequestKind::Execute(_) => "execute",
+        RequestKind::Notify { .. } => "notify",
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",

@@ -125,3 +125,41 @@ fn listener_survives_instances_that_have_nothing_to_deliver() {
         assert!(world.received(2, LISTENER, "later"));
     }
 }
+
+#[test]
+fn a_notification_goes_only_to_the_instances_that_listen_on_its_channel() {
+    let mut world = replica_sets(3);
+    listen(&mut world, LISTENER);
+    let mut recipients = |channel: &str| {
+        let sent = super::commit_cost::requests(&mut world, &format!("notify {channel}"), "NOTIFY");
+        sent.iter().filter(|kind| **kind == "notify").count()
+    };
+    assert_eq!([recipients("jobs"), recipients("jobs"), recipients("unheard")], [2, 1, 0]);
+}
+
+#[test]
+fn a_new_listener_gets_the_next_notification_even_if_the_sender_misses_its_announcement() {
+    for (is_announced, restarts) in [(true, false), (false, false), (true, true), (false, true)] {
+        let mut world = replica_sets(3);
+        world.connect(0, SENDER);
+        world.expect(0, SENDER, &[("notify jobs, 'unheard'", "NOTIFY")]);
+        if restarts {
+            world.kill(2);
+            world.start(2);
+            world.run(Duration::from_millis(800));
+        }
+        if !is_announced {
+            world.nodes[2].drops_outgoing = |body| {
+                matches!(body, Body::Request(Request { kind: RequestKind::Listening { .. }, .. }))
+            };
+        }
+        world.connect(2, LISTENER);
+        world.exchange(2, LISTENER, super::transaction_budgets::simple_query("listen jobs"));
+        world.expect(0, SENDER, &[("notify jobs, 'heard'", "NOTIFY")]);
+        assert!(
+            world.received(2, LISTENER, "heard") || restarts && world.received(2, LISTENER, MISSED),
+            "{:?}",
+            world.response(2, LISTENER)
+        );
+    }
+}

@@ -21,6 +21,7 @@ use basalt_session::horizon::{LeaderPosition, ReadReport};
 use basalt_shard::feed::FeedRetention;
 use basalt_shard::row_locks::RowWait;
 use basalt_shard::txn::ledger::MigrationPart;
+use basalt_shard::txn::receipts::WriteId;
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::{RowWrite, SqlType};
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use uuid::Uuid;
 
 use basalt_core::internals::{
     AdvisoryRequest, ApplyBatch, Claim, ClaimReport, DraftRequest, DraftStatus, FeedRequest,
-    FragmentResponse, Incarnation, OnLockConflict, OneRoundOffer, OnlineReport, Registration,
+    FragmentResponse, Incarnation, InsertShare, OnLockConflict, OneRoundOffer, OnlineReport, Registration,
     SequenceOperation, SequenceRequest, SourceRequest,
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
@@ -774,4 +775,27 @@ proptest! {
         bytes.extend(input);
         let _ = Msg::decode(Bytes::from(bytes));
     }
+}
+
+#[test]
+fn requests_of_inserts_and_listeners_round_trip() {
+    let transaction = progress();
+    let locks = vec![(TableId(9), (BucketId(3), Bytes::from_static(b"parent")))];
+    let (mode, writes, orders) = (RowLock::KeyShare, Vec::new(), Vec::new());
+    let share = InsertShare {
+        transaction,
+        id: WriteId { attempt: transaction.id, term: Term(4), after: LogIndex(7) },
+        versions: vec![(TableId(9), CatalogVersion(2))],
+        batch: ApplyBatch { locks, mode, writes, orders, part: 0, is_last: true },
+        primary: GroupId(2),
+        offer: OneRoundOffer { writers: vec![GroupId(1), GroupId(2)], catalog: None },
+    };
+    for kind in [
+        RequestKind::Shard { group: GroupId(1), request: ShardRequest::Insert(Box::new(share)) },
+        RequestKind::Notify { notifications: Vec::new(), asker: Some(InstanceId(3)) },
+        RequestKind::Listening { instance: InstanceId(3) },
+    ] {
+        round_trip(Body::Request(Request { id: 5, boot: None, kind }));
+    }
+    round_trip(Body::Response(Response { id: 5, kind: ResponseKind::Channels([1, 900].into()) }));
 }
