@@ -40,9 +40,6 @@ const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of election timeouts within which a candidate for leadership must confirm that its
 /// catalog is current.
 const CANDIDATE_TIMEOUTS: u32 = 2;
-/// The interval at which a statement checks whether a reported catalog version has arrived.
-const CATALOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
-
 /// Waits until this instance has caught up, first with the ring and then with its replica set.
 ///
 /// Until it has caught up with the ring, the instance neither accepts clients nor executes
@@ -110,10 +107,8 @@ async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
         return false;
     };
     let has_applied =
-        |state: &State| state.replicas.shard.as_ref().is_some_and(|s| s.has_applied(index));
-    while !has_applied(&instance.borrow()) && instance.borrow().env.now.mono < deadline {
-        wait::pause(instance).await;
-    }
+        move |state: &State| state.replicas.shard.as_ref().is_some_and(|s| s.has_applied(index));
+    wait::while_blocked(instance, deadline, move |state| !has_applied(state)).await;
     has_applied(&instance.borrow())
 }
 
@@ -149,7 +144,7 @@ pub async fn wait_for_known_catalog(
         while instance.borrow().replicas.is_catalog_behind() {
             // The entry is normally on its way, so the ring leader is asked only if it is overdue.
             if instance.borrow().env.now.mono < overdue {
-                wait::pause_for(instance, CATALOG_POLL_INTERVAL).await;
+                wait::for_release(instance, overdue, |state| state.replicas.is_catalog_behind()).await;
                 continue;
             }
             let wanted = instance.borrow().replicas.known_catalog_version();

@@ -54,7 +54,7 @@ pub(super) fn try_handle_request(
         ShardRequest::Prepare { transaction, primary, offer }
             if try_roll_back(state, *transaction) =>
         {
-            prepare_at_once(state, *transaction, *primary, offer.as_ref(), None)
+            prepare_at_once(state, *transaction, *primary, offer.as_ref(), None).ok()
         }
         ShardRequest::Insert(share) => Some(point_insert::vote(state, share)),
         ShardRequest::Validate { transaction } if try_roll_back(state, *transaction) => {

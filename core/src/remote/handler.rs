@@ -415,8 +415,8 @@ impl GuestRequest {
             return Progress::Ended(ResponseKind::Failed(transaction_lost()));
         }
         match prepare_at_once(state, transaction, primary, offer, Some(&receipt)) {
-            Some(vote) => vote.map(|vote| self.with_vote(committed_index(state), vote)).into(),
-            None => Progress::Blocked(Box::new(self), Blocked::Prepare),
+            Ok(vote) => vote.map(|vote| self.with_vote(committed_index(state), vote)).into(),
+            Err(_) => Progress::Blocked(Box::new(self), Blocked::Prepare),
         }
     }
 

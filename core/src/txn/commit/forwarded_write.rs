@@ -131,7 +131,11 @@ pub async fn report_outcome(
                 return response_for(shard.receipts.outcome(id), term, last);
             }
         }
-        wait::pause(instance).await;
+        let is_behind = move |state: &State| {
+            let shard = state.replicas.shard.as_ref();
+            shard.is_some_and(|shard| shard.leader_term() == Some(term) && shard.applied < last)
+        };
+        wait::for_release(instance, deadline, is_behind).await;
     }
 }
 

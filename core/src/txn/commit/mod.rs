@@ -196,7 +196,8 @@ async fn commit_in_one_phase(
             (true, true) if is_late => return abort(WriteDelay::Replication.error()),
             (false, _) if is_late => return abort(no_leader(group)),
             (true, true) => {
-                wait::pause(instance).await;
+                let is_full = |state: &State| state.admission().is_log_full();
+                write_admission::wait_while(instance, is_full).await;
                 continue;
             }
             (false, _) => {}

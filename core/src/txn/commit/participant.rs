@@ -6,6 +6,7 @@ use std::time::Duration;
 use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
 };
+use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::transactions::{ReadValidity, rows_moved, transaction_lost, with_conflict_of};
@@ -44,69 +45,101 @@ pub async fn prepare(
     receipt: Option<&Receipt>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    if instance.borrow_mut().touch_prepared(progress.id) {
-        let index = instance.borrow().replicas.last_uncommitted_index();
-        let vote = vote(&mut instance.borrow_mut(), progress.id, index, true);
-        return vote.release().await;
-    }
-    if needs_several_entries(&instance.borrow(), progress.id) {
-        assert!(receipt.is_none(), "a large prepare ignores the fence of its receipt");
-        return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
-    }
-    let mut waited = false;
+    let (mut began, mut has_waited_for_memory) = (instance.borrow().env.now.mono, false);
     loop {
-        let waiting = wait_until_may_prepare(instance, progress.id, primary, offer, interrupt);
-        match waiting.await {
-            Ok(true) => {}
-            // The request of a batch cannot be repeated. Its statements will run one by one.
-            Ok(false) if receipt.is_some() => return ResponseKind::Failed(transaction_lost()),
-            Ok(false) => return ResponseKind::PrepareDelayed,
-            Err(error) => return ResponseKind::Failed(error),
-        }
-        let prepared = log_prepare(&mut instance.borrow_mut(), progress, primary, offer, receipt);
-        let error = match prepared {
+        let attempt = prepare_at_once(&mut instance.borrow_mut(), progress, primary, offer, receipt);
+        let waited = match attempt {
             Ok(vote) => return vote.release().await,
-            Err(error) => error,
+            // A large prepare would ignore the fence of a receipt.
+            Err(Obstacle::Size) if receipt.is_some() => Err(transaction_lost()),
+            Err(Obstacle::Size) => {
+                return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
+            }
+            Err(Obstacle::Freeze) => {
+                write_admission::wait_until_thawed(instance).await;
+                Ok(())
+            }
+            Err(Obstacle::Admission) => {
+                match wait_for_admission(instance, progress.id, primary, offer, began, interrupt).await {
+                    Ok(true) => Ok(()),
+                    // The request of a batch cannot be repeated. Its statements will run one by one.
+                    Ok(false) if receipt.is_some() => Err(transaction_lost()),
+                    Ok(false) => return ResponseKind::PrepareDelayed,
+                    Err(error) => Err(error),
+                }
+            }
+            Err(Obstacle::Memory(error)) if has_waited_for_memory => Err(error),
+            Err(Obstacle::Memory(_)) => {
+                let found = wait_for_room(instance, progress.id, interrupt).await;
+                (began, has_waited_for_memory) = (instance.borrow().env.now.mono, true);
+                found
+            }
         };
-        if waited || !may_find_memory(&instance.borrow(), &error) {
-            return ResponseKind::Failed(error);
-        }
-        waited = true;
-        let wanted = {
-            let state = instance.borrow();
-            let writes = state.transactions.writes_of(progress.id);
-            writes.map(|writes| Store::memory_for(&writes.newest_writes()))
-        };
-        wait::pause(instance).await;
-        if let Some(wanted) = wanted
-            && let Err(error) = wait_for_memory(instance, wanted, interrupt).await
-        {
+        if let Err(error) = waited {
             return ResponseKind::Failed(error);
         }
     }
 }
 
-/// Prepares a transaction as [`prepare`] does. Returns `None`, without having prepared it, if that
-/// would have to wait for anything but the log, or if the request is repeated.
+/// The reason that a transaction cannot be prepared within the current turn.
+#[derive(Debug)]
+pub enum Obstacle {
+    /// Its writes need several log entries.
+    Size,
+    /// This replica set is its primary participant, and a global snapshot is being taken.
+    Freeze,
+    /// See [`is_prepare_delayed`].
+    Admission,
+    /// Its writes have failed with this error, but memory is being reclaimed.
+    Memory(SqlError),
+}
+
+/// Makes one attempt at [`prepare`], and returns the vote or the refusal.
+///
+/// # Errors
+/// The obstacle to wait for. The transaction has then not been prepared.
 pub fn prepare_at_once(
     state: &mut State,
     progress: TransactionProgress,
     primary: GroupId,
     offer: Option<&OneRoundOffer>,
     receipt: Option<&Receipt>,
-) -> Option<HeldResponse> {
-    if state.touch_prepared(progress.id)
-        || needs_several_entries(state, progress.id)
-        || primary == state.replicas.own_group() && state.admission().has_freeze()
-        || is_prepare_delayed(state, progress.id, primary, offer)
-    {
-        return None;
+) -> Result<HeldResponse, Obstacle> {
+    if state.touch_prepared(progress.id) {
+        let index = state.replicas.last_uncommitted_index();
+        return Ok(vote(state, progress.id, index, true));
+    }
+    if needs_several_entries(state, progress.id) {
+        return Err(Obstacle::Size);
+    }
+    if primary == state.replicas.own_group() && state.admission().has_freeze() {
+        return Err(Obstacle::Freeze);
+    }
+    if is_prepare_delayed(state, progress.id, primary, offer) {
+        return Err(Obstacle::Admission);
     }
     match log_prepare(state, progress, primary, offer, receipt) {
-        Ok(vote) => Some(vote),
-        Err(error) if may_find_memory(state, &error) => None,
-        Err(error) => Some(ResponseKind::Failed(error).into()),
+        Ok(vote) => Ok(vote),
+        Err(error) if error.state == SqlState::OutOfMemory && state.is_reclaiming_memory() => {
+            Err(Obstacle::Memory(error))
+        }
+        Err(error) => Ok(ResponseKind::Failed(error).into()),
     }
+}
+
+/// Waits until the buffered writes of the transaction `id` may fit in memory.
+async fn wait_for_room(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let wanted = {
+        let state = instance.borrow();
+        state.transactions.writes_of(id).map(|writes| Store::memory_for(&writes.newest_writes()))
+    };
+    wait::pause(instance).await;
+    let Some(wanted) = wanted else { return Ok(()) };
+    wait_for_memory(instance, wanted, interrupt).await
 }
 
 /// Validates a transaction that may prepare now, appends its entry and returns its vote.
@@ -122,11 +155,6 @@ fn log_prepare(
     let will_decide =
         primary == state.replicas.own_group() && state.replicas.final_vote(progress.id).is_none();
     Ok(vote(state, progress.id, index.filter(|_| !will_decide), has_read))
-}
-
-/// Returns whether a prepare that has failed with `error` may succeed once memory is reclaimed.
-fn may_find_memory(state: &State, error: &SqlError) -> bool {
-    error.state == SqlState::OutOfMemory && state.is_reclaiming_memory()
 }
 
 /// Returns the yes vote for the prepared transaction `id`, which waits for the entry at `index`.
@@ -150,40 +178,37 @@ fn conditional_vote(state: &State, id: TransactionId, has_read: bool) -> Respons
     ResponseKind::Prepared { has_read, clock, changes }
 }
 
-/// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
-/// and no [global snapshot](crate::txn::snapshots::global_snapshot) holds it back. Returns `false`
-/// if it still waits for a large commit when the other participants need a keepalive.
+/// Waits until the transaction `id`, whose request has waited since `began`, may be admitted or must
+/// renew its place at a gate. Returns `false` if it still waits for a large commit when the other
+/// participants need a keepalive.
 ///
 /// # Errors
 /// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
 /// replica set.
-async fn wait_until_may_prepare(
+async fn wait_for_admission(
     instance: &InstanceHandle,
     id: TransactionId,
     primary: GroupId,
     offer: Option<&OneRoundOffer>,
+    began: Mono,
     interrupt: &Interrupt,
 ) -> SqlResult<bool> {
-    let began = instance.borrow().env.now.mono;
-    let keepalive_interval = instance.borrow().env.config.times.in_doubt_timeout / 4;
-    let is_primary = primary == instance.borrow().replicas.own_group();
-    loop {
-        if is_primary {
-            write_admission::wait_until_thawed(instance).await;
-        }
-        if !is_prepare_delayed(&instance.borrow(), id, primary, offer) {
-            return Ok(true);
-        }
-        interrupt.check()?;
-        let waited = instance.borrow().env.now.mono.since(began);
-        let is_queued = instance.borrow_mut().queue_behind_large_commit(id);
-        if is_queued && waited >= keepalive_interval {
+    interrupt.check()?;
+    let renewal = {
+        let state = &mut *instance.borrow_mut();
+        let waited = state.env.now.mono.since(began);
+        let is_queued = state.queue_behind_large_commit(id);
+        if is_queued && waited >= state.env.config.times.in_doubt_timeout / 4 {
             return Ok(false);
         } else if !is_queued && waited >= PREPARE_WAIT_TIMEOUT {
             return Err(suspected_deadlock());
         }
-        wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
-    }
+        state.env.now.mono + LOCK_POLL_INTERVAL
+    };
+    let offer = offer.cloned();
+    let is_delayed = move |state: &State| is_prepare_delayed(state, id, primary, offer.as_ref());
+    wait::while_blocked(instance, renewal, is_delayed).await;
+    Ok(true)
 }
 
 /// Returns whether a table lock, a gate, a full log or another replica set's global snapshot keeps
@@ -370,11 +395,6 @@ impl State {
         receipt: Option<&Receipt>,
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
-        if self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some())
-        {
-            // This is a retry after a lost response.
-            return Ok((self.replicas.last_uncommitted_index(), true));
-        }
         if !self.replicas.has_buckets() {
             // A replica set without buckets may be about to be removed.
             return Err(transaction_lost());

@@ -221,7 +221,7 @@ fn prepare(state: &mut State, share: &InsertShare) -> SqlResult<HeldResponse> {
         has_written: true,
         ..progress
     };
-    prepare_at_once(state, progress, primary, Some(offer), None).ok_or_else(row_locked)
+    prepare_at_once(state, progress, primary, Some(offer), None).map_err(|_| row_locked())
 }
 
 /// Returns whether all parents of `share` exist and none of its written rows does, in the tables
