@@ -259,7 +259,9 @@ impl Instance {
         let disk = state.env.disk.clone();
         // A clean shutdown has recorded where the WAL ends.
         if state.env.phase != Phase::Closing {
-            state.replication.persistence.flush(&disk);
+            let awaited = state.replicas.shard.as_ref().map(|shard| shard.last_awaited);
+            let now = state.env.now.mono;
+            state.replication.persistence.flush(&disk, now, awaited.unwrap_or_default());
         }
         state.env.effects.extend(
             disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, operation: kind }),

@@ -144,7 +144,8 @@ pub async fn wait_for_known_catalog(
         while instance.borrow().replicas.is_catalog_behind() {
             // The entry is normally on its way, so the ring leader is asked only if it is overdue.
             if instance.borrow().env.now.mono < overdue {
-                wait::for_release(instance, overdue, |state| state.replicas.is_catalog_behind()).await;
+                wait::for_release(instance, overdue, |state| state.replicas.is_catalog_behind())
+                    .await;
                 continue;
             }
             let wanted = instance.borrow().replicas.known_catalog_version();

@@ -285,6 +285,7 @@ impl State {
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
         if matches!(self.env.phase, Phase::Running | Phase::ShuttingDown) {
             at = at.min(self.membership.next_report()).min(self.rpc.reachability.next_wake());
+            at = at.min(self.replication.persistence.next_wake());
         }
         at
     }

@@ -146,4 +146,6 @@ pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use statement_timing::FinishedStatement;
 pub use transaction::delegation::DelegatedProgress;
-pub use transaction::{FirstQuery, AssignedId, RoutineState, SharedSnapshot, Transaction, ViolatedKey};
+pub use transaction::{
+    AssignedId, FirstQuery, RoutineState, SharedSnapshot, Transaction, ViolatedKey,
+};

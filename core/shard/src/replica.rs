@@ -60,7 +60,9 @@ use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
 use crate::schema_change::{ShardDraft, tables_of};
 use crate::txn::entry::Compressor;
-use crate::txn::ledger::{BucketChange, FinalVote, SharedLock, PreparedTransaction, TwoPhaseRecord};
+use crate::txn::ledger::{
+    BucketChange, FinalVote, PreparedTransaction, SharedLock, TwoPhaseRecord,
+};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 use format_history::FormatHistory;
@@ -121,6 +123,8 @@ pub struct ShardReplica {
     /// index survives a step-down, whichever entries a later leader appends.
     committed_as_leader: LogIndex,
     commit_waiters: CommitWaiters,
+    /// The highest index whose commit a client may be waiting for.
+    pub last_awaited: LogIndex,
     formats: FormatHistory,
     history: history_state::History,
     index_builds: Vec<IndexBuild>,
@@ -365,6 +369,7 @@ impl ShardReplica {
             leader_term: None,
             committed_as_leader: applied,
             commit_waiters: CommitWaiters::default(),
+            last_awaited: LogIndex(0),
             formats: FormatHistory::new(position.format),
             history: Default::default(),
             index_builds: Vec::new(),
@@ -834,6 +839,7 @@ impl ShardReplica {
     /// the leader. The waiter is released immediately if the entry is committed or leadership is
     /// gone.
     pub fn add_commit_waiter(&mut self, index: LogIndex, waiter: Box<dyn CommitWaiter>) {
+        self.last_awaited = self.last_awaited.max(index);
         let leads = self.leader_term == Some(self.group.term());
         match self.group.node().entry_term(index).filter(|_| leads) {
             _ if leads

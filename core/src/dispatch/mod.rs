@@ -231,7 +231,8 @@ pub async fn dispatch(
         RequestKind::Notify { notifications, asker } => {
             let state = &mut *instance.borrow_mut();
             state.clients.notify(&notifications);
-            asker.map_or(ResponseKind::Done, |sender| crate::notify::interest::answer(state, sender))
+            asker
+                .map_or(ResponseKind::Done, |sender| crate::notify::interest::answer(state, sender))
         }
         RequestKind::Listening { instance: peer } => {
             instance.borrow_mut().notifications.revoke_lease(peer);

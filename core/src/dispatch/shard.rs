@@ -63,10 +63,7 @@ pub(super) fn try_handle_request(
         ShardRequest::Decide { transaction, others, clock } => {
             Some(decide(state, *transaction, others.clone(), *clock))
         }
-        ShardRequest::Outcomes(notices) => Some(match outcomes::apply(state, notices) {
-            Ok(index) => hold(state, index, ResponseKind::Done),
-            Err(error) => ResponseKind::Failed(error).into(),
-        }),
+        ShardRequest::Outcomes(notices) => Some(outcomes::handle(state, notices)),
         _ => None,
     }
 }
@@ -255,7 +252,10 @@ pub async fn handle_request(
             let state = &mut *instance.borrow_mut();
             freeze::thaw(&state.env, &mut state.replicas, transaction).map(|()| None)
         }
-        ShardRequest::Outcomes(notices) => outcomes::apply(&mut instance.borrow_mut(), &notices),
+        ShardRequest::Outcomes(notices) => {
+            let held = outcomes::handle(&mut instance.borrow_mut(), &notices);
+            return held.release().await;
+        }
         ShardRequest::ResolveOutcome { transaction } => {
             return boxed(|| resolve_outcome(instance, transaction)).await;
         }

@@ -55,7 +55,12 @@ pub(super) fn other_member_ids(env: &Env, replicas: &Replicas) -> BTreeSet<Insta
 impl NotificationDelivery {
     /// Returns whether `peer` listens on a channel with one of `hashes`, or `None` if that is not
     /// known at `now`.
-    pub(super) fn is_heard(&self, peer: InstanceId, hashes: &BTreeSet<u16>, now: Mono) -> Option<bool> {
+    pub(super) fn is_heard(
+        &self,
+        peer: InstanceId,
+        hashes: &BTreeSet<u16>,
+        now: Mono,
+    ) -> Option<bool> {
         let lease = self.leases.get(&peer).filter(|lease| now < lease.until)?;
         Some(!lease.hashes.is_disjoint(hashes))
     }

@@ -221,7 +221,9 @@ fn nearest_group(replicas: &Replicas, statement: &Statement<'_>) -> GroupId {
         // and a replica set without buckets refuses to prepare.
         return global_copy_for(replicas, transaction);
     }
-    let usable = transaction.filter(|of| of.has_global_snapshot() || of.expects_one_set.get()).map(|of| of.usable_groups());
+    let usable = transaction
+        .filter(|of| of.has_global_snapshot() || of.expects_one_set.get())
+        .map(|of| of.usable_groups());
     usable.filter(|groups| !groups.contains(&own)).and_then(|of| of.first().copied()).unwrap_or(own)
 }
 

@@ -219,3 +219,28 @@ fn an_in_doubt_transaction_is_reported_until_it_is_resolved() {
     assert_eq!(metric(&mut world, 0, "basalt_in_doubt_transactions"), 0);
     world.expect(1, B, &[("select * from basalt_stat_in_doubt", "SELECT 0")]);
 }
+
+#[test]
+fn an_outcome_shares_the_next_sync_unless_a_reader_waits_for_it() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
+    let syncs = |world: &World| world.state(1, |state| state.env.collector.metrics.wal_batches);
+    let exchange = |world: &mut World, sql: &str| {
+        world.exchange(0, A, super::transaction_budgets::simple_query(sql))
+    };
+    world.run(Duration::from_secs(10));
+    let before = syncs(&world);
+    for n in 0..10 {
+        let (a, b) = (10 * n + 2_001, 10 * n + 2_010);
+        exchange(&mut world, &format!("insert into account select generate_series({a}, {b})"));
+    }
+    world.run(Duration::from_millis(20));
+    assert!(syncs(&world) - before <= 13, "{} syncs", syncs(&world) - before);
+    exchange(
+        &mut world,
+        &format!("update account set balance = 7 where id in ({}, {})", ids[0], ids[1]),
+    );
+    let waited =
+        exchange(&mut world, &format!("select balance from account where id = {}", ids[1]));
+    assert!(waited < 4 * MS, "the read took {waited}");
+}

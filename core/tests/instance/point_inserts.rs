@@ -112,8 +112,9 @@ fn a_parent_stays_locked_after_its_leader_restarts() {
 
 #[test]
 fn a_lost_share_or_vote_inserts_the_row_once() {
-    let is_vote =
-        |body: &Body| matches!(body, Body::Response(Response { kind: ResponseKind::FinalVote(_), .. }));
+    let is_vote = |body: &Body| {
+        matches!(body, Body::Response(Response { kind: ResponseKind::FinalVote(_), .. }))
+    };
     for (at, is_lost) in [(0, is_insert as fn(&Body) -> bool), (2, is_vote)] {
         let (mut world, ids) = with_cards();
         world.nodes[at].drops_outgoing = is_lost;

@@ -46,7 +46,10 @@ pub struct Share {
 /// A replica set's response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Response {
-    Rows { rows: BTreeMap<Key, Vec<TxnId>>, is_doubtful: bool },
+    Rows {
+        rows: BTreeMap<Key, Vec<TxnId>>,
+        is_doubtful: bool,
+    },
     Done,
     /// A final vote, with the rows of the [`Share::locked_reads`].
     FinalVote(BTreeMap<Key, Vec<TxnId>>),

@@ -342,7 +342,13 @@ impl ReplicaSet {
         }
         let (snapshot, needs_validation) = (self.log.len(), !self.prepared.is_empty());
         let (reads, writes, shared) = Default::default();
-        Ok(self.open.entry(txn).or_insert(OpenTxn { snapshot, needs_validation, reads, writes, shared }))
+        Ok(self.open.entry(txn).or_insert(OpenTxn {
+            snapshot,
+            needs_validation,
+            reads,
+            writes,
+            shared,
+        }))
     }
 
     /// Reads the locally owned keys of `range` at the transaction's snapshot.
@@ -445,8 +451,13 @@ impl ReplicaSet {
             prepared.term == self.term || self.rules.is_enabled(Rule::LogSharedLocks)
         };
         let mut others = self.prepared.iter().filter(|(id, _)| **id != txn);
-        let is_locked = others.any(|(_, other)| has_locks(other) && !other.shared.is_disjoint(keys));
-        if is_locked || self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
+        let is_locked =
+            others.any(|(_, other)| has_locks(other) && !other.shared.is_disjoint(keys));
+        if is_locked || self.has_prepared_conflict(txn, keys) {
+            Err(Rejection::Wait)
+        } else {
+            Ok(())
+        }
     }
 
     /// Validates `txn`, opened in leader term `term`, and logs its writes as prepared. `primary` is
@@ -464,9 +475,11 @@ impl ReplicaSet {
         self.validate(txn, term)?;
         self.may_write(txn, &keys)?;
         let is_final = !writers.is_empty()
-            && (reads.is_subset(&(&keys | &shared)) || !self.rules.is_enabled(Rule::OnlyWrittenReads));
+            && (reads.is_subset(&(&keys | &shared))
+                || !self.rules.is_enabled(Rule::OnlyWrittenReads));
         let writers = if is_final { writers.to_vec() } else { Vec::new() };
-        let prepared = PreparedTxn { primary, keys, shared, term: self.term, writers, is_ignored: false };
+        let prepared =
+            PreparedTxn { primary, keys, shared, term: self.term, writers, is_ignored: false };
         let length = self.append(Entry::Prepare { txn, prepared });
         // Otherwise the primary need not wait, because its decision follows in the same log.
         let waits = match primary == self.id {

@@ -611,7 +611,10 @@ impl World {
         let tries_one_round =
             self.rules.without.map_or(!txn.is_multiple_of(3), Rule::concerns_final_votes);
         let locks_reads = !writes.is_empty()
-            && self.rules.without.map_or(txn.is_multiple_of(4), |rule| rule == Rule::LogSharedLocks);
+            && self
+                .rules
+                .without
+                .map_or(txn.is_multiple_of(4), |rule| rule == Rule::LogSharedLocks);
         let prepares_with_writes = tries_one_round
             && (reads.is_empty() || locks_reads)
             && self.rules.without.map_or(txn.is_multiple_of(2), Rule::concerns_first_requests);

@@ -104,9 +104,10 @@ fn logged_users<'a>(
     shard: &'a ShardReplica,
     buckets: &'a BTreeSet<BucketId>,
 ) -> impl Iterator<Item = TransactionId> + 'a {
-    let prepared = shard.ledger.prepared().filter(|(_, prepared)| {
-        prepared.buckets().any(|bucket| buckets.contains(&bucket))
-    });
+    let prepared = shard
+        .ledger
+        .prepared()
+        .filter(|(_, prepared)| prepared.buckets().any(|bucket| buckets.contains(&bucket)));
     let large = shard.store.has_intents().then(|| BucketUser::large_commit(shard).id);
     prepared.map(|(id, _)| id).chain(shard.drafts().keys().copied()).chain(large)
 }

@@ -27,8 +27,8 @@ use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::definitions::check_definitions;
-use crate::txn::commit::point_insert::{self, Insert, InsertOutcome};
 use crate::txn::commit::large_commit::is_large;
+use crate::txn::commit::point_insert::{self, Insert, InsertOutcome};
 use crate::wait::next_turn;
 
 /// The result of [`run`].
@@ -126,8 +126,8 @@ fn evaluate(state: &State, statement: Statement<'_>, rows: &mut dyn RowSink) -> 
         point.execute(&reader, eval, (&memory, &slice), &state.query.resources.point, rows)
     });
     // A value that was not prefetched would have to be logged, and a replica set must log it first.
-    let has_drawn_values = statement.prepared.access.effects.uses_sequences
-        && !effects.current().allocated.is_empty();
+    let has_drawn_values =
+        statement.prepared.access.effects.uses_sequences && !effects.current().allocated.is_empty();
     if has_drawn_values {
         effects.give_back_values(state, statement.context);
     }

@@ -35,7 +35,6 @@ use super::{deferred_fk, direct_load, stages};
 use crate::fiber::FiberConfig;
 use crate::message::WaitingSession;
 use crate::query::local::streaming::closed_outcome;
-use crate::txn::snapshots::one_set;
 use crate::query::route::{keeps_snapshot_on_one_leader, may_take_snapshot, predicted_groups};
 use crate::query::statement::call_context::{CallContext, CallMode};
 use crate::query::statement::{Statement, is_read_only};
@@ -47,6 +46,7 @@ use crate::txn::commit::{self, coordinator, outcomes};
 use crate::txn::locks::deadlocks;
 use crate::txn::locks::table_owners::Owners;
 use crate::txn::snapshots::global_snapshot::{SnapshotKind, SnapshotRequest};
+use crate::txn::snapshots::one_set;
 use crate::txn::snapshots::{global_snapshot, shared_snapshot};
 use crate::wait::{self, boxed, next_turn};
 
@@ -252,8 +252,8 @@ async fn run_in_transaction(
         || statement.prepared.access.is_page
         || is_paged(statement, rows);
     // A new snapshot would show commits that followed the transaction's first query.
-    let needs_snapshot =
-        (is_report || was_on_one_set) && !keeps_snapshot_on_one_leader(&instance.borrow().replicas, &statement);
+    let needs_snapshot = (is_report || was_on_one_set)
+        && !keeps_snapshot_on_one_leader(&instance.borrow().replicas, &statement);
     let shared_kind = shared_snapshot::kind_for(statement.context).filter(|_| may_start_over);
     loop {
         let result = if let Some(kind) = shared_kind {

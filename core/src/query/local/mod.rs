@@ -52,7 +52,6 @@ use self::finish_attempt::{buffer_large_writes, commit_large, in_doubt_conflict}
 use self::streaming::outlives_schema_changes;
 use super::planning::must_wait_for_catalog;
 use super::route::must_take_global_snapshot;
-use crate::txn::snapshots::one_set;
 use super::statement::Statement;
 use crate::cold::spill;
 use crate::env::Env;
@@ -64,6 +63,7 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::commit::definitions::check_definitions;
 use crate::txn::locks::lock_wait::{wait_for_row, wait_for_turn};
 use crate::txn::locks::write_admission::{self, WriteDelay};
+use crate::txn::snapshots::one_set;
 use crate::wait;
 
 /// The number of restarts after which a statement locks its tables against other writers.

@@ -5,18 +5,36 @@
 //! next append. The exception is a commit index that covers a membership change: a replica that
 //! restarted without it would seek votes from former voters, which may be gone permanently, and
 //! could never elect a leader to resend it.
+//!
+//! Entries that no client waits for, which are the outcomes of distributed transactions, start no
+//! sync of their own. They are written with the next record, or after a short delay.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::raft::{Entry, EntryKind, HardState, Membership, Ready, SnapshotMeta};
+use basalt_runtime::Mono;
 use basalt_storage::DiskHandle;
 use basalt_storage::wal::{self, LogEntry, Record, SnapshotMark, Wal};
 use bytes::Bytes;
 
 /// The index of every group's implicit initial snapshot.
 pub const ORIGIN: LogIndex = LogIndex(1);
+
+/// The longest that entries which no client waits for stay unwritten.
+const DEFERRAL: Duration = Duration::from_millis(5);
+
+/// The entries of the replica set's leader that are all that the WAL has yet to sync.
+#[derive(Debug)]
+struct DeferredEntries {
+    indexes: RangeInclusive<LogIndex>,
+    /// The last LSN of the WAL. Any later record ends the deferral.
+    lsn: u64,
+    until: Mono,
+}
 
 /// Returns the initial snapshot of a group, which has an empty state and `founder` as its only
 /// voter.
@@ -33,6 +51,7 @@ pub struct RaftPersistence {
     /// The bytes of the entries that leaders have sent in this turn, which the WAL does not have
     /// yet.
     received_bytes: u64,
+    deferred: Option<DeferredEntries>,
     /// For each group, the hard state last written to the WAL and the latest one from Raft.
     hard_states: BTreeMap<GroupId, (HardState, HardState)>,
 }
@@ -96,7 +115,41 @@ impl RaftPersistence {
             records.push(Record::HardState(group, wal::HardState { term, vote, commit }));
             *written = *latest;
         }
-        wal.append(&records).0
+        let before = wal.last_lsn().0;
+        let lsn = wal.append(&records).0;
+        if let Some(deferred) = self.deferred.as_mut().filter(|deferred| deferred.lsn == before)
+            && group != GroupId::RING
+            && only_commit
+            && !changes_members
+            && ready.snapshot.is_none()
+            && ready.entries.iter().all(|entry| deferred.indexes.contains(&entry.index))
+        {
+            deferred.lsn = lsn;
+        }
+        lsn
+    }
+
+    /// Lets the entries at `indexes`, which the replica set's leader has just proposed at `now`,
+    /// wait for another record. Has no effect if the WAL has other records to sync.
+    pub fn defer(&mut self, indexes: RangeInclusive<LogIndex>, now: Mono) {
+        let lsn = self.wal.as_ref().map_or(0, |wal| wal.last_lsn().0);
+        let is_synced = self.durable_lsn() == lsn;
+        match &mut self.deferred {
+            _ if indexes.is_empty() => {}
+            Some(deferred) if deferred.indexes.end().0 + 1 == indexes.start().0 => {
+                deferred.indexes = *deferred.indexes.start()..=*indexes.end();
+            }
+            None if is_synced => {
+                self.deferred = Some(DeferredEntries { indexes, lsn, until: now + DEFERRAL });
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the time at which [`RaftPersistence::flush`] must be called without a new record.
+    #[inline]
+    pub fn next_wake(&self) -> Mono {
+        self.deferred.as_ref().map_or(Mono::NEVER, |deferred| deferred.until)
     }
 
     /// Appends a mark for a durable snapshot, and releases the group's WAL entries up to `release`.
@@ -133,10 +186,17 @@ impl RaftPersistence {
         self.received_bytes + self.wal.as_ref().map_or(0, Wal::bytes_waiting)
     }
 
-    /// Starts writing the buffered WAL records to disk.
-    pub fn flush(&mut self, disk: &DiskHandle) {
+    /// Starts writing the buffered WAL records to disk, unless all are [deferred](Self::defer)
+    /// beyond `now` and follow the last entry that a client has `awaited`.
+    pub fn flush(&mut self, disk: &DiskHandle, now: Mono, awaited: LogIndex) {
         self.received_bytes = 0;
-        if let Some(wal) = &mut self.wal {
+        let Some(wal) = &mut self.wal else { return };
+        self.deferred.take_if(|deferred| {
+            deferred.lsn != wal.last_lsn().0
+                || now >= deferred.until
+                || awaited >= *deferred.indexes.start()
+        });
+        if self.deferred.is_none() {
             wal.flush(disk);
         }
     }

@@ -22,8 +22,8 @@ pub mod large_commit;
 pub mod local_commit;
 pub mod one_round;
 pub mod outcomes;
-pub mod point_insert;
 pub mod participant;
+pub mod point_insert;
 pub mod restart;
 pub mod unsent_writes;
 

@@ -22,10 +22,12 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, Timestamp, TransactionId};
 use basalt_session::Transaction;
+use basalt_shard::transactions::transaction_lost;
 
 use crate::message::{OutcomeNotice, ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
 use crate::state::{InstanceHandle, State};
+use crate::transport::held_responses::HeldResponse;
 use crate::transport::outcome_queues::Departure;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
@@ -140,12 +142,28 @@ pub async fn send(instance: &InstanceHandle, group: GroupId, notices: Vec<Outcom
     matches!(outcome, RpcOutcome::Response(ResponseKind::Done))
 }
 
-/// Applies `notices` on the leader of a participant, and returns the log index that must commit
-/// before they are acknowledged.
+/// Applies `notices` on the leader of a participant, and returns the response, which waits until
+/// their entries have committed. No client waits for that, so the entries start no sync.
+pub fn handle(state: &mut State, notices: &[OutcomeNotice]) -> HeldResponse {
+    let Some(shard) = &state.replicas.shard else {
+        return ResponseKind::Failed(transaction_lost()).into();
+    };
+    let (first, awaited) = (LogIndex(shard.group.last_index().0 + 1), shard.last_awaited);
+    let response = match apply(state, notices) {
+        Ok(index) => wait::hold(state, index, ResponseKind::Done),
+        Err(error) => return ResponseKind::Failed(error).into(),
+    };
+    let shard = state.replicas.shard.as_mut().expect("the replica has applied the notices");
+    shard.last_awaited = awaited;
+    state.replication.persistence.defer(first..=shard.group.last_index(), state.env.now.mono);
+    response
+}
+
+/// Applies `notices`, and returns the log index that must commit before they are acknowledged.
 ///
 /// # Errors
 /// `40001` if this instance may not serve. Some of the notices may have been applied.
-pub fn apply(state: &mut State, notices: &[OutcomeNotice]) -> SqlResult<Option<LogIndex>> {
+fn apply(state: &mut State, notices: &[OutcomeNotice]) -> SqlResult<Option<LogIndex>> {
     let mut last = None;
     for notice in notices {
         match *notice {

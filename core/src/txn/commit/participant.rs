@@ -47,7 +47,8 @@ pub async fn prepare(
 ) -> ResponseKind {
     let (mut began, mut has_waited_for_memory) = (instance.borrow().env.now.mono, false);
     loop {
-        let attempt = prepare_at_once(&mut instance.borrow_mut(), progress, primary, offer, receipt);
+        let attempt =
+            prepare_at_once(&mut instance.borrow_mut(), progress, primary, offer, receipt);
         let waited = match attempt {
             Ok(vote) => return vote.release().await,
             // A large prepare would ignore the fence of a receipt.
@@ -60,7 +61,9 @@ pub async fn prepare(
                 Ok(())
             }
             Err(Obstacle::Admission) => {
-                match wait_for_admission(instance, progress.id, primary, offer, began, interrupt).await {
+                match wait_for_admission(instance, progress.id, primary, offer, began, interrupt)
+                    .await
+                {
                     Ok(true) => Ok(()),
                     // The request of a batch cannot be repeated. Its statements will run one by one.
                     Ok(false) if receipt.is_some() => Err(transaction_lost()),

@@ -64,7 +64,8 @@ fn first_query(replicas: &Replicas, call: &Call<'_>) -> Option<FirstQuery> {
 }
 
 fn are_buckets_moving(replicas: &Replicas) -> bool {
-    let mut sources = replicas.ring.iter().flat_map(|ring| ring.state.migration_destinations.values());
+    let mut sources =
+        replicas.ring.iter().flat_map(|ring| ring.state.migration_destinations.values());
     sources.any(|(_, destinations)| !destinations.is_empty())
 }
 
@@ -93,7 +94,11 @@ pub fn record_end(txn: &mut TxnState, transaction: &Transaction, commits: bool) 
     let is_on_one_set = transaction.participant_count() <= 1;
     // A rollback does not show whether the transaction would have written.
     if commits || query.is_read_only || !is_on_one_set {
-        record(txn, transaction, is_on_one_set && (query.is_read_only || transaction.has_written()));
+        record(
+            txn,
+            transaction,
+            is_on_one_set && (query.is_read_only || transaction.has_written()),
+        );
     }
 }
 

@@ -30,8 +30,8 @@ use uuid::Uuid;
 
 use basalt_core::internals::{
     AdvisoryRequest, ApplyBatch, Claim, ClaimReport, DraftRequest, DraftStatus, FeedRequest,
-    FragmentResponse, Incarnation, InsertShare, OnLockConflict, OneRoundOffer, OnlineReport, Registration,
-    SequenceOperation, SequenceRequest, SourceRequest,
+    FragmentResponse, Incarnation, InsertShare, OnLockConflict, OneRoundOffer, OnlineReport,
+    Registration, SequenceOperation, SequenceRequest, SourceRequest,
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
