@@ -1,37 +1,35 @@
-//! Scans of tables, virtual tables and `generate_series`.
+//! The scan of a table through its access path.
 
+mod access;
 mod global;
+mod narrow;
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::task::{Poll, ready};
 
-use basalt_base::codec::Writer;
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Wire};
-use basalt_expr::context::NoRow;
+use basalt_base::{BucketId, SqlError, SqlResult, Wire};
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::ColumnSet;
 use basalt_plan::access_path::ProvidedOrder;
-use basalt_plan::cost::VIRTUAL_LOOKUP;
 use basalt_plan::explain::Carrier;
-use basalt_plan::inverted_search::Searchable;
-use basalt_plan::logical::{Series, SortKey};
-use basalt_plan::physical::{Access, Buckets, TableScan, VirtualScan};
-use basalt_types::datetime::{Interval, arithmetic};
-use basalt_types::inverted::{InvertedColumn, OperatorClass, TermSearch};
+use basalt_plan::logical::SortKey;
+use basalt_plan::physical::{Access, Buckets, TableScan};
 use basalt_types::row::narrow::LARGE_VALUE_BYTES;
-use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
-use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
+use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
+use basalt_types::{Datum, RowRef, SqlType};
 use bytes::Bytes;
 
+pub use self::access::scalar_key;
+use self::access::{point_keys, rejects_all_rows, search, without};
 use self::global::{EntryReads, GlobalScan};
+pub use self::narrow::get_used_columns;
+use self::narrow::narrow_rows;
 use super::block_sample::{BlockSample, SKIPPED_PER_ROW};
 use super::interleaving::poll_read;
-use super::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
+use super::key_ranges::{PrefixedRange, ScannedKey};
 use super::nearest::{NearestScan, Progress};
 use super::ordered::Merge;
 use crate::ExecContext;
-use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::operator::{
     BATCH_ROWS, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
     Operator, Row,
@@ -762,40 +760,6 @@ impl Operator for TableScanExec<'_> {
     }
 }
 
-/// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
-/// if it has none.
-#[inline]
-fn narrow_row(plan: &TableScan, row: &[u8]) -> Option<Vec<u8>> {
-    if row.len() <= LARGE_VALUE_BYTES {
-        return None;
-    }
-    let used = plan.columns_used();
-    RowRef::new(&plan.layout, row).ok()?.without_unused_values(|column| used.contains(column))
-}
-
-/// Returns [narrowed](narrow_row) copies of `rows`, or `None` if that would not halve their size.
-fn narrow_rows<'s>(plan: &TableScan, rows: &[&[u8]]) -> Option<ScannedRows<'s>> {
-    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, row)).collect();
-    let copies = narrowed.iter().zip(rows).map(|(copy, row)| copy.as_deref().unwrap_or(row));
-    let whole_bytes: usize = rows.iter().map(|row| row.len()).sum();
-    let is_worthwhile = 2 * copies.clone().map(<[u8]>::len).sum::<usize>() <= whole_bytes;
-    is_worthwhile.then(|| RowCopies::of(copies).into())
-}
-
-/// Returns the row of the table of `plan` with the primary key `key`. Only the columns that `plan`
-/// uses can be read from it.
-#[inline]
-pub fn get_used_columns(
-    plan: &TableScan,
-    bucket: BucketId,
-    key: &[u8],
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<Bytes>> {
-    let copy =
-        |row: &[u8]| narrow_row(plan, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from);
-    context.reader.get_with(&plan.table, bucket, key, &copy)
-}
-
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the
 /// order in which the consumer needs them. The scan of an inverted index sets `residual`.
 fn start<'p>(
@@ -875,344 +839,4 @@ fn start<'p>(
         let (filter, skips_validation) = (filter.map(|f| f.to_bytes()), plan.claim_mode.is_some());
         ScanRequest { table: &plan.table, source, range, skips_validation, filter }
     }))
-}
-
-/// Returns whether `plan` may read many rows, and a part of its filter is false whatever the row.
-/// An error is left to the first row that evaluates that part.
-fn rejects_all_rows(plan: &TableScan, context: &ExecContext<'_>) -> bool {
-    let parts = match &plan.filter {
-        _ if plan.access.is_lookup() => return false,
-        Some(Expr::And(parts)) => &parts[..],
-        filter => filter.as_slice(),
-    };
-    let is_fixed =
-        |part: &&Expr| part.is_row_independent() && !part.is_volatile() && !part.calls_user_code();
-    let mut results =
-        parts.iter().filter(is_fixed).map(|part| part.eval_condition(&NoRow, &context.eval));
-    matches!(results.find(|holds| !matches!(holds, Ok(true))), Some(Ok(_)))
-}
-
-/// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their
-/// values let the index exclude no row. Also returns the conditions that hold for all rows of that
-/// scan. Returns `None` if no row can match.
-fn search<'e>(
-    table: &TableDef,
-    index: &IndexDef,
-    conditions: &'e [Expr],
-    buckets: &Buckets,
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<(PrefixedRange, Vec<&'e Expr>)>> {
-    let bucket = match buckets {
-        Buckets::One(values) => match super::key_ranges::bucket_of(table, values, context)? {
-            None => return Ok(None),
-            bucket => bucket,
-        },
-        _ => None,
-    };
-    let operand = |expr: &Expr, column: InvertedColumn| {
-        let value = value(expr, context)?;
-        Ok(match column.class {
-            OperatorClass::Scalar => match coerce_key(value, column.ty) {
-                KeyCoercion::Exact(value) => value,
-                _ => Datum::Null,
-            },
-            _ => value,
-        })
-    };
-    let searchable = Searchable::new(table, index, context.eval.session.current_style());
-    let query = searchable.search_all(conditions).map(|search| search.query(&operand));
-    let query = query.transpose()?.flatten();
-    let source = ScanSource::new(query.as_ref().map(|_| index.id), bucket);
-    let (mut start, mut decided) = (Writer::new(), Vec::new());
-    if let Some(query) = query {
-        // Testing a stored value is cheap, but a row that is older than the index would compute it.
-        let is_computed = |at: usize| table.is_expression(at as ColumnIndex);
-        for condition in conditions.iter().filter(|of| of.columns().any(is_computed)) {
-            if let Some(search) = searchable.search(condition)
-                && search.is_decided_by(&query, &operand)?
-            {
-                decided.push(condition);
-            }
-        }
-        TermSearch { query, is_exact: !decided.is_empty() }.write(&mut start);
-    }
-    let range = KeyRange { start: start.into_vec(), end: None };
-    Ok(Some((PrefixedRange { source, prefix: Vec::new(), range }, decided)))
-}
-
-/// Returns `filter` without the conjuncts in `decided`, or `None` if there are none.
-fn without(filter: &Expr, decided: &[&Expr]) -> Option<Box<Expr>> {
-    let conjuncts = match filter {
-        Expr::And(conjuncts) => &conjuncts[..],
-        filter => std::slice::from_ref(filter),
-    };
-    let rest = conjuncts.iter().filter(|conjunct| !decided.contains(conjunct));
-    (!decided.is_empty()).then(|| Box::new(Expr::and(rest.cloned())))
-}
-
-fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
-    expr.eval(&NoRow, &context.eval)
-}
-
-/// Evaluates the expressions in `keys` to the primary key values to look up in `table`, with one
-/// list of column values per key. An array in place of a scalar column expands to one key per
-/// element.
-fn key_values(
-    table: &TableDef,
-    keys: &[Vec<Expr>],
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<Vec<Datum>>> {
-    let mut all = Vec::with_capacity(keys.len());
-    for key in keys {
-        let mut found = vec![Vec::with_capacity(key.len())];
-        for (expr, column) in key.iter().zip(&table.primary_key) {
-            let ty = table.columns[usize::from(*column)].ty;
-            let mut values = Vec::new();
-            add_candidate_values(expr, ty, context, &mut values)?;
-            if let ([key], [_]) = (&mut found[..], &values[..]) {
-                key.append(&mut values);
-                continue;
-            }
-            let with = |key: Vec<Datum>| {
-                let with = |value: &Datum| key.iter().chain([value]).cloned().collect();
-                values.iter().map(with).collect::<Vec<Vec<Datum>>>()
-            };
-            found = found.into_iter().flat_map(with).collect();
-        }
-        all.append(&mut found);
-    }
-    Ok(all)
-}
-
-/// Returns the buckets and encoded keys of an `Access::Get`, sorted and deduplicated. Keys that
-/// cannot match any row are omitted.
-fn point_keys(
-    table: &TableDef,
-    keys: &[Vec<Expr>],
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<(BucketId, Vec<u8>)>> {
-    let mut found = Vec::with_capacity(keys.len());
-    for values in key_values(table, keys, context)? {
-        found.push(locate_key(table, &values)?);
-    }
-    found.sort_unstable();
-    found.dedup();
-    Ok(found)
-}
-
-/// Like [`point_keys`], for one `key` without arrays.
-pub fn scalar_key(
-    table: &TableDef,
-    key: &[Expr],
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<(BucketId, Vec<u8>)>> {
-    let exact = |expr: &Expr, column: &ColumnIndex| -> SqlResult<Option<Datum>> {
-        let ty = table.columns[usize::from(*column)].ty;
-        let KeyCoercion::Exact(value) = coerce_key(value(expr, context)?, ty) else {
-            return Ok(None);
-        };
-        Ok(Some(value))
-    };
-    if let ([expr], [column]) = (key, &table.primary_key[..]) {
-        return exact(expr, column)?.map(|value| locate_key(table, &[value])).transpose();
-    }
-    let mut values = Vec::with_capacity(key.len());
-    for (expr, column) in key.iter().zip(&table.primary_key) {
-        values.extend(exact(expr, column)?);
-    }
-    (values.len() == key.len()).then(|| locate_key(table, &values)).transpose()
-}
-
-/// Returns the bucket and the encoding of the primary key whose columns have `values`.
-#[inline(always)]
-fn locate_key(table: &TableDef, values: &[Datum]) -> SqlResult<(BucketId, Vec<u8>)> {
-    let of = |column: ColumnIndex| {
-        let at = table.primary_key.iter().position(|key| *key == column);
-        &values[at.expect("the primary key contains the distribution columns")]
-    };
-    let mut bytes = Vec::with_capacity(16 * values.len());
-    for (value, column) in values.iter().zip(&table.primary_key) {
-        let ty = table.columns[usize::from(*column)].ty;
-        memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut bytes)?;
-    }
-    Ok((key_encoding::bucket(table, of)?, bytes))
-}
-
-/// The operator that scans a virtual table, whose rows are built in full or for certain keys.
-pub struct VirtualScanExec<'p> {
-    plan: &'p VirtualScan,
-    /// The filter, with parameters and session values inlined.
-    filter: Option<Expr>,
-    rows: Option<Rc<Vec<Row>>>,
-    /// The index of the next row to test.
-    at: usize,
-}
-
-impl<'p> VirtualScanExec<'p> {
-    pub fn new(plan: &'p VirtualScan) -> VirtualScanExec<'p> {
-        VirtualScanExec { plan, filter: None, rows: None, at: 0 }
-    }
-
-    /// Evaluates the keys to look up. Returns `None` if the filter has none, or if one fails, in
-    /// which case the first row that evaluates it raises the error.
-    fn keys(&self, context: &ExecContext<'_>) -> Option<Vec<Datum>> {
-        let mut keys = Vec::new();
-        for expr in self.plan.table.lookup_values(self.filter.as_ref()?)? {
-            match value(expr, context).ok()? {
-                Datum::Array(elements) => keys.extend(elements.iter().cloned()),
-                key => keys.push(key),
-            }
-        }
-        Some(keys)
-    }
-}
-
-impl Operator for VirtualScanExec<'_> {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        let rows = match &mut self.rows {
-            Some(rows) => rows,
-            None => {
-                self.filter.clone_from(&self.plan.filter);
-                if let Some(filter) = &mut self.filter {
-                    // Ignore errors, because they are raised again by the first row that evaluates
-                    // the failing subexpression.
-                    let _ = exchange::inline_session_values(filter, context);
-                }
-                let rows = match self.keys(context) {
-                    Some(keys) => {
-                        context.slice.charge_rows(keys.len() * VIRTUAL_LOOKUP as usize);
-                        let look_up = || context.reader.virtual_rows(&self.plan.table, Some(&keys));
-                        Rc::new(context.eval.budget.track(look_up)?)
-                    }
-                    None => context.virtual_rows(&self.plan.table)?,
-                };
-                self.rows.insert(rows)
-            }
-        };
-        let mut batch = Vec::new();
-        let first = self.at;
-        for row in &rows[first..] {
-            self.at += 1;
-            let wanted = match &self.filter {
-                Some(filter) => filter.eval_condition(row, &context.eval)?,
-                None => true,
-            };
-            if wanted {
-                batch.push(self.plan.columns.iter().map(|at| row[*at].clone()).collect());
-            }
-            if batch.len() == BATCH_ROWS
-                || self.at - first == crate::time_slice::SLICE_ROWS
-                || context.slice.check_steps()
-            {
-                break;
-            }
-        }
-        context.slice.charge_rows(self.at - first);
-        if batch.is_empty() && self.at < rows.len() {
-            return Poll::Pending;
-        }
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
-    }
-}
-
-/// The operator for `generate_series`.
-pub struct SeriesScanExec<'p> {
-    plan: &'p Series,
-    /// The next value, the stop value and the step. `None` before the first call, and `Some(None)`
-    /// at the end.
-    remaining: Option<Option<(i64, i64, SeriesStep)>>,
-}
-
-/// The increment of a series.
-#[derive(Clone, Copy)]
-enum SeriesStep {
-    Number(i64),
-    Interval(Interval),
-}
-
-impl SeriesStep {
-    fn sign(self) -> i128 {
-        match self {
-            SeriesStep::Number(step) => i128::from(step.signum()),
-            SeriesStep::Interval(step) => step.span().signum(),
-        }
-    }
-}
-
-impl<'p> SeriesScanExec<'p> {
-    pub fn new(plan: &'p Series) -> SeriesScanExec<'p> {
-        SeriesScanExec { plan, remaining: None }
-    }
-
-    fn start(&self, context: &ExecContext<'_>) -> SqlResult<Option<(i64, i64, SeriesStep)>> {
-        let bound = |expr| -> SqlResult<Option<SeriesStep>> {
-            Ok(match value(expr, context)? {
-                Datum::Int2(v) => Some(SeriesStep::Number(i64::from(v))),
-                Datum::Int4(v) => Some(SeriesStep::Number(i64::from(v))),
-                Datum::Int8(v) | Datum::Timestamp(v) => Some(SeriesStep::Number(v)),
-                Datum::Interval(v) => Some(SeriesStep::Interval(v)),
-                _ => None,
-            })
-        };
-        let bounds = (bound(&self.plan.start)?, bound(&self.plan.stop)?, bound(&self.plan.step)?);
-        let (Some(SeriesStep::Number(start)), Some(SeriesStep::Number(stop)), Some(step)) = bounds
-        else {
-            return Ok(None);
-        };
-        if step.sign() == 0 {
-            return Err(SqlError::new(
-                SqlState::InvalidParameterValue,
-                "step size cannot equal zero",
-            ));
-        }
-        Ok(Some((start, stop, step)))
-    }
-
-    /// Returns the series value that follows `last` by one `step`, or `None` on integer overflow.
-    fn after(
-        &self,
-        last: i64,
-        step: SeriesStep,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Option<i64>> {
-        match step {
-            SeriesStep::Number(step) => Ok(last.checked_add(step)),
-            SeriesStep::Interval(step) if self.plan.ty == SqlType::TimestampTz => {
-                arithmetic::add_in_zone(last, step, context.eval.zone()).map(Some)
-            }
-            SeriesStep::Interval(step) => arithmetic::add(last, step).map(Some),
-        }
-    }
-}
-
-impl Operator for SeriesScanExec<'_> {
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        let mut left = match self.remaining {
-            Some(left) => left,
-            None => self.start(context)?,
-        };
-        let mut batch = Vec::new();
-        while let Some((next, stop, step)) = left {
-            let within = if step.sign() > 0 { next <= stop } else { next >= stop };
-            if !within || batch.len() == context.slice.batch_rows() {
-                left = left.filter(|_| within);
-                break;
-            }
-            batch.push(vec![match self.plan.ty {
-                SqlType::Int8 => Datum::Int8(next),
-                SqlType::Int4 => Datum::Int4(next as i32),
-                _ => Datum::Timestamp(next),
-            }]);
-            left = self.after(next, step, context)?.map(|next| (next, stop, step));
-        }
-        self.remaining = Some(left);
-        context.slice.charge_rows(batch.len());
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
-    }
 }

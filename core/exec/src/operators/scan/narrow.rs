@@ -1,0 +1,44 @@
+//! Copies of scanned rows without the large values that the statement does not use.
+
+use basalt_base::{BucketId, SqlResult};
+use basalt_plan::physical::TableScan;
+use basalt_types::RowRef;
+use basalt_types::row::narrow::LARGE_VALUE_BYTES;
+use bytes::Bytes;
+
+use crate::ExecContext;
+use crate::vectorized::{RowCopies, ScannedRows};
+
+/// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
+/// if it has none.
+#[inline]
+fn narrow_row(plan: &TableScan, row: &[u8]) -> Option<Vec<u8>> {
+    if row.len() <= LARGE_VALUE_BYTES {
+        return None;
+    }
+    let used = plan.columns_used();
+    RowRef::new(&plan.layout, row).ok()?.without_unused_values(|column| used.contains(column))
+}
+
+/// Returns [narrowed](narrow_row) copies of `rows`, or `None` if that would not halve their size.
+pub(super) fn narrow_rows<'s>(plan: &TableScan, rows: &[&[u8]]) -> Option<ScannedRows<'s>> {
+    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, row)).collect();
+    let copies = narrowed.iter().zip(rows).map(|(copy, row)| copy.as_deref().unwrap_or(row));
+    let whole_bytes: usize = rows.iter().map(|row| row.len()).sum();
+    let is_worthwhile = 2 * copies.clone().map(<[u8]>::len).sum::<usize>() <= whole_bytes;
+    is_worthwhile.then(|| RowCopies::of(copies).into())
+}
+
+/// Returns the row of the table of `plan` with the primary key `key`. Only the columns that `plan`
+/// uses can be read from it.
+#[inline]
+pub fn get_used_columns(
+    plan: &TableScan,
+    bucket: BucketId,
+    key: &[u8],
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<Bytes>> {
+    let copy =
+        |row: &[u8]| narrow_row(plan, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from);
+    context.reader.get_with(&plan.table, bucket, key, &copy)
+}
