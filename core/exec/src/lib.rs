@@ -47,6 +47,7 @@
 //! obtains its rows.
 
 pub mod budget;
+mod carried_values;
 pub mod constraints;
 pub mod global_index;
 pub mod key_encoding;

@@ -23,11 +23,11 @@ use crate::operators::project_set::ProjectSetExec;
 use crate::operators::recursive_cte::RecursiveUnionExec;
 use crate::operators::scan::TableScanExec;
 use crate::operators::series_scan::SeriesScanExec;
-use crate::operators::virtual_scan::VirtualScanExec;
 use crate::operators::set_op::{DistinctExec, SetOpExec};
 use crate::operators::simple::{FilterExec, LimitExec, ProjectExec, ValuesExec};
 use crate::operators::sort::SortExec;
 use crate::operators::vectorized_plan::BatchOperator;
+use crate::operators::virtual_scan::VirtualScanExec;
 use crate::operators::window::WindowExec;
 use crate::remote::exchange::{GatherExec, ReceiveExec};
 

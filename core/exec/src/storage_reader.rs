@@ -12,8 +12,8 @@
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::{ColumnSet, Physical, RowLock, RowLocking, TableAccess};
-use basalt_types::Datum;
 use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowBytes};
 use bytes::Bytes;
 
 use crate::remote::motion::{BlockSource, Coordinator};
@@ -91,6 +91,17 @@ pub trait Reader {
         _copy: &dyn Fn(&[u8]) -> Bytes,
     ) -> SqlResult<Option<Bytes>> {
         self.get(table, bucket, key)
+    }
+
+    /// Like [`Reader::get`], for a key that the statement has already read. A shared row is not
+    /// copied.
+    fn get_again(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<RowBytes>> {
+        Ok(self.get(table, bucket, key)?.map(RowBytes::from))
     }
 
     /// Returns whether a row with this primary key exists. The transaction depends only on the

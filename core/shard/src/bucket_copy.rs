@@ -87,7 +87,7 @@ impl RowBatch {
 
     fn push(&mut self, table: TableId, bucket: BucketId, key: &[u8], row: Option<&[u8]>) {
         self.bytes += key.len() + row.map_or(0, <[u8]>::len);
-        let (key, row) = (self.arena.copy(key), row.map(|row| self.arena.copy(row)));
+        let (key, row) = (self.arena.copy(key), row.map(|row| self.arena.copy(row).into()));
         self.rows.push(RowWrite { table, bucket, key, row });
     }
 }

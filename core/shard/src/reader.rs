@@ -47,7 +47,7 @@ use basalt_storage::{
 use basalt_sysviews::lookup::LookupKeys;
 use basalt_sysviews::virtual_table::{self, SessionObjects, SettingRow, VirtualTableContext};
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, memcomparable};
+use basalt_types::{Datum, RowBytes, memcomparable};
 use bytes::Bytes;
 use itertools::Either;
 
@@ -526,6 +526,24 @@ impl Reader for StoreReader<'_> {
         }
         let stored = || shard.store.get(table.id, bucket, key, self.snapshot_ts);
         self.look_up_with(shard, table, (bucket, key), stored, copy)
+    }
+
+    fn get_again(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<RowBytes>> {
+        let shard = self.owner_of(table, bucket)?;
+        let is_own =
+            self.overlay.as_ref().is_some_and(|of| of.row(table.id, bucket, key).is_some());
+        if !is_own
+            && self.spilled_writes(table.id).is_none()
+            && let Some(row) = shard.store.get_shared(table.id, bucket, key, self.snapshot_ts)
+        {
+            return Ok(Some(row.clone().into()));
+        }
+        Ok(self.look_up(shard, table, bucket, key)?.map(RowBytes::from))
     }
 
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {

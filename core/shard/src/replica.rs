@@ -618,8 +618,8 @@ impl ShardReplica {
         let index = match patched {
             Some(patched) => {
                 let mut logged = entry.clone();
-                *logged.patchable_writes().expect("a prepare has writes") = patched.writes;
-                self.append_patched(now, &logged.encode(), &patched.patches)?
+                *logged.patchable_writes().expect("a prepare has writes") = patched.writes.clone();
+                self.append_patched(now, &logged.encode(), &patched)?
             }
             // An entry has room for only one receipt.
             None if write.is_some() => self.append(now, entry.encode())?,

@@ -40,7 +40,6 @@ use basalt_runtime::Now;
 use basalt_types::schema::{RelationKind, TableDef};
 use basalt_types::sequence::{SequenceDef, SequenceValue};
 use basalt_types::{Datum, RowRef, RowWrite};
-use bytes::Bytes;
 
 use crate::replica::ShardReplica;
 use crate::transactions::transaction_lost;
@@ -384,5 +383,5 @@ pub fn write_of(table: &TableDef, at: SequenceValue) -> SqlResult<RowWrite> {
     let (bucket, key) = row_location(table)?;
     let mut row = Vec::new();
     layout_of(table).encode(&row_of(table, at, 0), &mut row)?;
-    Ok(RowWrite { table: table.id, bucket, key: key.into(), row: Some(Bytes::from(row)) })
+    Ok(RowWrite { table: table.id, bucket, key: key.into(), row: Some(row.into()) })
 }

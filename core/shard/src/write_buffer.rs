@@ -12,7 +12,6 @@ use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_storage::{Store, VisibleVersion};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
-use bytes::Bytes;
 use itertools::{Either, Itertools};
 
 use crate::write_orders::{VERSION_OVERHEAD_BYTES, WriteOrders};
@@ -42,7 +41,7 @@ pub fn statement_at(position: LogIndex) -> u64 {
 
 /// Returns the size of a write's key and row in bytes.
 pub fn size_of_write(write: &RowWrite) -> usize {
-    write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
+    write.key.len() + write.row_len()
 }
 
 /// The number of writes up to which a linear search is cheaper than building a store.
@@ -340,8 +339,8 @@ mod tests {
 
     fn write(table: u32, key: u8, value: Option<u8>) -> RowWrite {
         let (table, bucket) = (TableId(table), BucketId(1 + u16::from(key % 2)));
-        let row = value.map(|value| Bytes::from(vec![value]));
-        RowWrite { table, bucket, key: Bytes::from(vec![key]), row }
+        let row = value.map(|value| vec![value].into());
+        RowWrite { table, bucket, key: vec![key].into(), row }
     }
 
     proptest! {

@@ -359,7 +359,7 @@ impl Converter<'_> {
         }
         let version = (self.table.version.0 as u16).to_le_bytes();
         let row = arena.concat([&version, &row.values[version.len()..]]);
-        Ok(RowWrite { table, bucket, key, row: Some(row) })
+        Ok(RowWrite { table, bucket, key, row: Some(row.into()) })
     }
 
     fn bucket(&self, row: &Row) -> SqlResult<BucketId> {

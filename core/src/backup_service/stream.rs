@@ -59,6 +59,7 @@ impl Row {
 
 impl From<RowWrite> for Row {
     fn from(RowWrite { bucket, key, row, .. }: RowWrite) -> Row {
+        let row = row.map(basalt_types::RowBytes::into_bytes);
         Row { bucket, key, is_delete: row.is_none(), values: row.unwrap_or_default() }
     }
 }

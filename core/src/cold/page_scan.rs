@@ -82,7 +82,7 @@ impl PageScan {
         let range = (Bound::Excluded(after), end);
         let Some(reader) = store.cold_reader(table, self.at, Access::Background) else {
             return Ok(store.scan(table, bucket, range, self.at).all(|(key, seen)| {
-                let row = seen.row.map(|row| self.arena.copy(row));
+                let row = seen.row.map(|row| self.arena.copy(row).into());
                 let key = self.arena.concat(key.parts());
                 self.add(RowWrite { table, bucket, key, row })
             }));
@@ -92,7 +92,7 @@ impl PageScan {
         Ok(reader.scan(bucket, range, plan).all(|entry| match entry {
             Ok(entry) => {
                 let key = self.arena.copy(entry.key.as_slice());
-                self.add(RowWrite { table, bucket, key, row: entry.seen.row })
+                self.add(RowWrite { table, bucket, key, row: entry.seen.row.map(Into::into) })
             }
             Err(wait) => {
                 self.wait = Some(wait);

@@ -245,7 +245,7 @@ async fn copy_table(
         }
         let bucket = key_encoding::bucket(copy, |column| &values[usize::from(column)])?;
         let key = key_encoding::primary_key(copy, &values)?.into();
-        Ok(RowWrite { table: copy.id, bucket, key, row: Some(row) })
+        Ok(RowWrite { table: copy.id, bucket, key, row: Some(row.into()) })
     };
     let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().env.charge_rows(rows.len());

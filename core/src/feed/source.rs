@@ -210,7 +210,9 @@ impl Leader<'_> {
             Ok((page, true))
         };
         let (page, is_last) = self.with_blocks(read).await?;
-        let value = |write: RowWrite| RecordKey::decode(&write.key).zip(write.row);
+        let value = |write: RowWrite| {
+            RecordKey::decode(&write.key).zip(write.row.map(basalt_types::RowBytes::into_bytes))
+        };
         let values = page.rows.into_iter().filter_map(value).collect();
         Ok(ResponseKind::FeedPage(FeedPage { values, is_last }))
     }

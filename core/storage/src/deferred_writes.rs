@@ -56,7 +56,7 @@ impl Store {
             self.create_table(Arc::new(TableDef { engine: Engine::Vinyl, ..def }));
         }
         let key = Bytes::copy_from_slice(&log_index.0.to_be_bytes());
-        self.ingest_rows(log_index, &[RowWrite { table, bucket, key, row: Some(entry) }]);
+        self.ingest_rows(log_index, &[RowWrite { table, bucket, key, row: Some(entry.into()) }]);
     }
 
     /// Returns whether the transaction with intents has deferred writes that are neither applied

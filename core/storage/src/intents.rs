@@ -128,7 +128,7 @@ impl Store {
         keys.skip(done).map(|touched| {
             let WrittenKey { log_index, table, bucket, ref key, .. } = *touched;
             let write = self.versions(table, bucket, key.as_slice()).next_back().map(|newest| {
-                let row = newest.row.map(Bytes::copy_from_slice);
+                let row = newest.row.map(basalt_types::RowBytes::copy_from_slice);
                 RowWrite { table, bucket, key: Bytes::copy_from_slice(key.as_slice()), row }
             });
             (log_index, write)

@@ -62,6 +62,7 @@ mod row_changes;
 mod row_fetcher;
 mod scan;
 pub mod secondary;
+mod shared_rows;
 pub mod snapshot;
 pub mod sorted_runs;
 pub mod spill;

@@ -10,19 +10,22 @@
 //! it. Adding a version to a hot key therefore takes constant time, however many old versions are
 //! pinned.
 //!
-//! The side map and a [`Summary`] also serve as the visibility map of index-only scans.
+//! The side map and a [`Summary`] also serve as the visibility map of index-only scans. A row
+//! with large values is kept [beside the tree](SharedRows), so that its versions can share them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
+use basalt_types::SharedRow;
 
-use super::version::{AsOf, Version, VersionRef};
+use super::version::{AsOf, PLACEHOLDER, Version, VersionRef};
 use crate::btree::run::KeyChange;
 use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, map_entry_bytes};
+use crate::shared_rows::SharedRows;
 
 /// The length from which a run after the last key is appended, which rebuilds the last leaf.
 const APPENDED_ROWS_MIN: usize = if cfg!(test) { 3 } else { 64 };
@@ -41,6 +44,11 @@ impl<'a> VersionChain<'a> {
         self.older.iter().map(Version::get).chain([self.newest])
     }
 
+    /// Like [`VersionChain::versions`], but the rows only tell whether they exist.
+    pub fn headers(self) -> impl DoubleEndedIterator<Item = VersionRef<'a>> {
+        self.older.iter().map(Version::header).chain([self.newest])
+    }
+
     /// Returns whether the key has only one version.
     pub fn is_single(self) -> bool {
         self.older.is_empty()
@@ -56,7 +64,9 @@ impl<'a> VersionChain<'a> {
             at.includes(written).then_some((version, written))
         };
         // The newest version is nearly always the visible one.
-        seen(self.newest).or_else(|| self.older.iter().rev().map(Version::get).find_map(seen))
+        seen(self.newest).or_else(|| {
+            seen(self.older.iter().rfind(|older| seen(older.header()).is_some())?.get())
+        })
     }
 
     /// Returns whether the key will need garbage collection, because it has older versions or its
@@ -70,6 +80,7 @@ impl<'a> VersionChain<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct MvccTree {
     newest: PackedTree,
+    shared: SharedRows,
     older: OlderVersions,
     summary: Summary,
 }
@@ -122,12 +133,12 @@ impl MvccTree {
 
     /// Returns the allocated bytes.
     pub fn bytes(&self) -> u64 {
-        self.newest.bytes() + self.older.bytes
+        self.newest.bytes() + self.shared.bytes() + self.older.bytes
     }
 
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
-        self.newest.recount_bytes() + self.older.recount_bytes()
+        self.newest.recount_bytes() + self.shared.recount_bytes() + self.older.recount_bytes()
     }
 
     /// Asserts the invariants of the B+tree, that every version chain is in order, and that exactly
@@ -136,16 +147,21 @@ impl MvccTree {
         self.newest.check();
         let (mut flagged, mut summary) = (0, self.summary);
         for (_, chain) in self.range(ALL_KEYS) {
-            chain.versions().for_each(|version| summary.add(version, chain.is_single()));
+            chain.headers().for_each(|version| summary.add(version, chain.is_single()));
         }
         assert_eq!(summary, self.summary, "the summary omits a version");
         for (key, _) in self.newest.range(ALL_KEYS).filter(|(_, record)| record.has_older) {
             let chain = self.get(key.to_key().as_slice()).expect("a scanned key can be looked up");
-            let ranks = chain.versions().map(|version| version.rank());
+            let ranks = chain.headers().map(|version| version.rank());
             assert!(ranks.is_sorted_by(|a, b| a < b), "versions are out of order: {chain:?}");
             flagged += 1;
         }
         assert_eq!(flagged, self.older.versions.len(), "older versions belong to no key");
+        for (key, row) in self.shared.iter() {
+            let stored = self.newest.get(key.as_slice()).and_then(|record| record.version.row);
+            assert_eq!(stored, Some(PLACEHOLDER), "a shared row belongs to no key");
+            assert!(row.owns_margins(), "a shared row has lost its margins");
+        }
     }
 
     /// Returns the bytes of superseded versions, which garbage collection will eventually free.
@@ -176,12 +192,52 @@ impl MvccTree {
     fn chain_of<'a>(&'a self, key: &[u8], record: Record<'a>) -> VersionChain<'a> {
         let older = if record.has_older { self.older.get(key) } else { &[] };
         assert_eq!(record.has_older, !older.is_empty(), "older versions of a key are missing");
-        VersionChain { newest: record.version, older }
+        VersionChain { newest: self.shared.resolve(key, record.version), older }
+    }
+
+    /// Returns the row of the newest version of `key` whose [header](Version::header) is `wanted`,
+    /// if that row is shared.
+    pub fn shared_row(
+        &self,
+        key: &[u8],
+        wanted: impl Fn(VersionRef<'_>) -> bool,
+    ) -> Option<&SharedRow> {
+        if wanted(self.newest.get(key)?.version) {
+            return self.shared.get(key);
+        }
+        self.older.get(key).iter().rfind(|older| wanted(older.header()))?.shared_row()
+    }
+
+    /// Returns whether the newest version of any key has a shared row.
+    pub fn has_shared_rows(&self) -> bool {
+        !self.shared.is_empty()
+    }
+
+    /// Calls `visit` with `removed`, a former version of `key`. If it shares its values with the
+    /// newest version, it borrows the margins meanwhile, so that its row need not be copied.
+    #[inline(always)]
+    pub fn visit_removed(
+        &mut self,
+        key: &[u8],
+        removed: &mut Version,
+        visit: impl FnOnce(&Version),
+    ) {
+        let lender = match removed {
+            Version::Shared(shared) => self
+                .shared
+                .get_mut(key)
+                .and_then(|newest| shared.1.take_margins(newest).then_some(newest)),
+            Version::Packed(_) => None,
+        };
+        visit(removed);
+        if let (Some(newest), Version::Shared(shared)) = (lender, removed) {
+            assert!(newest.take_margins(&mut shared.1), "the margins are returned");
+        }
     }
 
     /// Returns the keys in `range` in order, with their versions. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> ChainIter<'_> {
-        ChainIter { newest: self.newest.range(range), older: Some(&self.older) }
+        ChainIter { newest: self.newest.range(range), tree: Some(self) }
     }
 
     /// Inserts a version into the key's chain. Returns the replaced version if one had the same
@@ -191,18 +247,29 @@ impl MvccTree {
         self.newest.put(key, version, |Record { version: found, has_older }| {
             is_only = !has_older && version.rank() == found.rank();
             if version.rank() == found.rank() {
-                replaced = Some(found.into());
+                replaced = Some(self.shared.take(key, found));
                 return PutAction::Replace { has_older };
             }
             if version.rank() > found.rank() {
-                self.older.add(key, found);
+                self.older.add(key, self.shared.take(key, found));
                 return PutAction::Replace { has_older: true };
             }
-            replaced = self.older.add(key, version);
+            replaced = self.older.add(key, version.into());
             PutAction::Keep { has_older: true }
         });
         self.summary.add(version, is_only);
         replaced
+    }
+
+    /// Inserts a version with the shared `row`, which must be `written` after all versions of `key`.
+    /// The row must own its margins, or be able to take them from the newest version.
+    pub fn put_shared(&mut self, key: &[u8], written: AsOf, mut row: SharedRow) {
+        if let Some(newest) = self.shared.get_mut(key) {
+            row.take_margins(newest);
+        }
+        let replaced = self.put(key, VersionRef::placeholder(written));
+        assert!(replaced.is_none(), "a shared row replaces a version");
+        self.shared.insert(key, row);
     }
 
     /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest
@@ -223,7 +290,7 @@ impl MvccTree {
                 if found.rank() >= version.rank() {
                     return KeyChange::Keep;
                 }
-                self.older.add(key, found);
+                self.older.add(key, self.shared.take(key, found));
             }
             existed[at] = Some(found.is_some());
             self.summary.add(version, found.is_none());
@@ -252,7 +319,7 @@ impl MvccTree {
         &mut self,
         keys: &[&'k [u8]],
         horizon: AsOf,
-        mut removed: impl FnMut(&[u8], VersionRef<'_>, Timestamp),
+        mut removed: impl FnMut(&[u8], &Version, Timestamp),
     ) -> Vec<&'k [u8]> {
         let (mut rewritten, mut deleted) = (Vec::new(), Vec::new());
         self.newest.change_run(keys, &mut |at, found| {
@@ -286,6 +353,12 @@ impl MvccTree {
         self.newest.append(&rows.iter().map(entry).collect::<Vec<_>>());
     }
 
+    /// Supplies the shared `row` of a `key` that was [appended](MvccTree::append) with a
+    /// [placeholder](VersionRef::placeholder).
+    pub fn attach(&mut self, key: &[u8], row: SharedRow) {
+        self.shared.insert(key, row);
+    }
+
     /// Converts the newest version of `key`, which must be an intent (provisional row), to a
     /// version committed at `commit`. Returns the key's updated version chain, or `None` if the key
     /// does not exist.
@@ -294,13 +367,13 @@ impl MvccTree {
         self.summary.add_position(commit);
         let chain = self.get(key)?;
         assert!(
-            chain.older.last().is_none_or(|older| older.get().rank() < chain.newest.rank()),
+            chain.older.last().is_none_or(|older| older.header().rank() < chain.newest.rank()),
             "intent committed at {commit:?} precedes the version that it replaces"
         );
         Some(chain)
     }
 
-    /// Removes and returns the versions of `key` for which `keep` returns `false`.
+    /// Removes and returns the versions of `key` whose [headers](Version::header) fail `keep`.
     pub fn remove_unless(
         &mut self,
         key: &[u8],
@@ -308,7 +381,7 @@ impl MvccTree {
     ) -> Vec<Version> {
         let Some(Record { version, has_older }) = self.newest.get(key) else { return Vec::new() };
         let keeps_newest = keep(version);
-        let take = |older: &mut Vec<Version>| older.extract_if(.., |v| !keep(v.get())).collect();
+        let take = |older: &mut Vec<Version>| older.extract_if(.., |v| !keep(v.header())).collect();
         let mut taken = if has_older { self.take_older(key, take) } else { Vec::new() };
         if !keeps_newest {
             taken.extend(self.take_newest(key));
@@ -326,7 +399,7 @@ impl MvccTree {
         &mut self,
         key: &[u8],
         horizon: AsOf,
-        superseded: impl FnMut(VersionRef<'_>, Timestamp),
+        superseded: impl FnMut(&Version, Timestamp),
     ) -> Vec<Version> {
         let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
         if let Some(newest) = self.newest.forget_hidden_older(key, horizon) {
@@ -341,9 +414,9 @@ impl MvccTree {
         let is_dead = is_visible(newest) && newest.row.is_none();
         let obsolete = match is_visible(newest) {
             true => older.len(),
-            false => older.iter().rposition(|version| is_visible(version.get())).unwrap_or(0),
+            false => older.iter().rposition(|version| is_visible(version.header())).unwrap_or(0),
         };
-        let oldest_kept = older.get(obsolete).map_or(newest.ts, |version| version.get().ts);
+        let oldest_kept = older.get(obsolete).map_or(newest.ts, |version| version.header().ts);
         for_each_period(&older[..obsolete], oldest_kept, superseded);
         let take = |older: &mut Vec<Version>| older.drain(..obsolete).collect();
         let mut taken = if obsolete > 0 { self.take_older(key, take) } else { Vec::new() };
@@ -356,13 +429,17 @@ impl MvccTree {
     /// Removes the last key and calls `visit` with each of its versions. Returns `None` if the tree
     /// is empty.
     pub fn pop_last(&mut self, mut visit: impl FnMut(KeyRef<'_>, VersionRef<'_>)) -> Option<()> {
-        let MvccTree { newest, older, .. } = self;
+        let MvccTree { newest, shared, older, .. } = self;
         newest.pop_last(|key, record| {
             if record.has_older {
                 let older = older.take(key.to_key().as_slice(), std::mem::take);
                 older.iter().for_each(|version| visit(key, version.get()));
             }
-            visit(key, record.version);
+            if shared.is_empty() {
+                visit(key, record.version);
+            } else {
+                visit(key, shared.take(key.to_key().as_slice(), record.version).get());
+            }
         })
     }
 
@@ -370,8 +447,8 @@ impl MvccTree {
     pub fn sweep(&mut self, budget: usize) -> usize {
         let mut swept = 0;
         while swept < budget {
-            let has_older = !self.older.versions.is_empty();
-            let leaf = if has_older { None } else { self.newest.pop_last_leaf(budget - swept) };
+            let is_by_key = !self.older.versions.is_empty() || self.has_shared_rows();
+            let leaf = if is_by_key { None } else { self.newest.pop_last_leaf(budget - swept) };
             match leaf.or_else(|| self.pop_last(|_, _| ()).map(|()| 1)) {
                 Some(keys) => swept += keys,
                 None => break,
@@ -395,7 +472,7 @@ impl MvccTree {
     /// Removes the newest version of a key and promotes the next older version, if any.
     fn take_newest(&mut self, key: &[u8]) -> Option<Version> {
         let Record { version, has_older } = self.newest.get(key)?;
-        let taken = version.into();
+        let taken = self.shared.take(key, version);
         let next = if has_older {
             self.older.take(key, |older| older.pop().into_iter().collect()).pop()
         } else {
@@ -419,10 +496,10 @@ impl MvccTree {
 fn for_each_period(
     versions: &[Version],
     end: Timestamp,
-    mut visit: impl FnMut(VersionRef<'_>, Timestamp),
+    mut visit: impl FnMut(&Version, Timestamp),
 ) {
     for (at, version) in versions.iter().enumerate() {
-        visit(version.get(), versions.get(at + 1).map_or(end, |next| next.get().ts));
+        visit(version, versions.get(at + 1).map_or(end, |next| next.header().ts));
     }
 }
 
@@ -435,7 +512,7 @@ fn is_visible(version: VersionRef<'_>, horizon: AsOf) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct ChainIter<'a> {
     newest: btree::Range<'a>,
-    older: Option<&'a OlderVersions>,
+    tree: Option<&'a MvccTree>,
 }
 
 impl<'a> ChainIter<'a> {
@@ -443,6 +520,9 @@ impl<'a> ChainIter<'a> {
     /// visibility of each. Returns `None`, so that the caller iterates row by row, unless the whole
     /// leaf is known to be visible at `at`.
     pub fn next_all_visible(&mut self, at: AsOf, max_rows: usize) -> Option<AllVisibleRows<'a>> {
+        if self.tree.is_some_and(MvccTree::has_shared_rows) {
+            return None;
+        }
         self.newest.next_all_visible(at, max_rows)
     }
 
@@ -451,9 +531,11 @@ impl<'a> ChainIter<'a> {
         &self,
         (key, record): (KeyRef<'a>, Record<'a>),
     ) -> (KeyRef<'a>, VersionChain<'a>) {
-        let older = self.older.filter(|_| record.has_older);
-        let older = older.map_or(&[][..], |older| older.get(key.to_key().as_slice()));
-        (key, VersionChain { newest: record.version, older })
+        let chain = match self.tree.filter(|tree| record.has_older || tree.has_shared_rows()) {
+            Some(tree) => tree.chain_of(key.to_key().as_slice(), record),
+            None => VersionChain { newest: record.version, older: &[] },
+        };
+        (key, chain)
     }
 }
 
@@ -490,8 +572,7 @@ impl OlderVersions {
     /// Inserts a version in order. Returns the replaced version if one had the same timestamp and
     /// log index.
     #[inline(always)]
-    fn add(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
-        let added = Version::from(version);
+    fn add(&mut self, key: &[u8], added: Version) -> Option<Version> {
         self.bytes += added.heap_bytes();
         let key = Key::new(key);
         let entry_bytes = entry_bytes(&key);
@@ -504,8 +585,9 @@ impl OlderVersions {
             Entry::Occupied(versions) => versions.into_mut(),
         };
         let before = list_bytes(versions);
-        let at = versions.partition_point(|other| other.get().rank() < version.rank());
-        let is_same = versions.get(at).is_some_and(|other| other.get().rank() == version.rank());
+        let rank = added.header().rank();
+        let at = versions.partition_point(|other| other.header().rank() < rank);
+        let is_same = versions.get(at).is_some_and(|other| other.header().rank() == rank);
         let replaced = if is_same {
             let replaced = std::mem::replace(&mut versions[at], added);
             self.bytes -= replaced.heap_bytes();

@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 
 use basalt_base::{BucketId, TableId, Timestamp};
-use basalt_types::{RowRef, RowWrite};
+use basalt_types::{RowBytes, RowRef, RowWrite};
 
 use crate::store::Store;
 
@@ -88,7 +88,7 @@ impl Store {
     /// Compares the unique keys of the row version `new` of `write` with those of the newest
     /// committed version. If that is a cold row that is not cached, assumes that all keys change.
     #[inline]
-    pub fn unique_key_changes_of(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
+    pub fn unique_key_changes_of(&self, write: &RowWrite, new: &RowBytes) -> UniqueKeyChanges {
         let indexes = self.tables.get(&write.table).map_or(&[][..], |table| table.indexes());
         match indexes.iter().any(|index| index.def().unique) {
             true => self.compare_unique_keys(write, new),
@@ -96,9 +96,10 @@ impl Store {
         }
     }
 
-    fn compare_unique_keys(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
+    fn compare_unique_keys(&self, write: &RowWrite, new: &RowBytes) -> UniqueKeyChanges {
         let RowWrite { table, bucket, ref key, .. } = *write;
-        let old = OnceCell::new();
+        let keys = self.tables.get(&table).and_then(|of| new.parts().keys_only(of.layout()));
+        let (old, new) = (OnceCell::new(), keys.as_deref().unwrap_or_else(|| &new[..]));
         let read = || old.get_or_init(|| self.cached_row(table, bucket, key, Timestamp::MAX));
         let mut changes = self.unique_key_changes(table, || read().as_ref().ok()?.as_deref(), new);
         changes.removes_referenced |= old.get().is_some_and(Result::is_err);

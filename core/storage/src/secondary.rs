@@ -20,9 +20,9 @@ use std::collections::btree_map::Entry;
 
 use basalt_base::BucketId;
 use basalt_types::inverted::InvertedColumn;
-use basalt_types::row::narrow::LARGE_VALUE_BYTES;
+use basalt_types::row::parts::LARGE_VALUE_BYTES;
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
-use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
+use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SharedRow, SqlType, memcomparable};
 use itertools::Either;
 use sha2::{Digest, Sha256};
 
@@ -123,12 +123,13 @@ impl SecondaryIndex {
     }
 
     /// Returns the digest of the document of `row`, or `None` unless this is an inverted index and
-    /// the row stores large values for it.
+    /// the row stores large values for it. `shared` is the row's shared form, if it has one.
     #[inline]
     pub(crate) fn digest_of(
         &self,
         layout: &RowLayout,
         row: &[u8],
+        shared: Option<&SharedRow>,
         primary_key: &[u8],
     ) -> Option<DocumentDigest> {
         if row.len() < LARGE_VALUE_BYTES || self.def.is_tree() || self.excludes(layout, row) {
@@ -140,11 +141,16 @@ impl SecondaryIndex {
         if values.iter().flatten().map(|value| value.len()).sum::<usize>() < LARGE_VALUE_BYTES {
             return None;
         }
+        let digest = |value: &[u8]| -> DocumentDigest { Sha256::digest(value).into() };
         let mut hash = Sha256::new();
-        for value in values.into_iter().chain([Some(primary_key)]) {
-            hash.update(value.map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
-            hash.update(value.unwrap_or_default());
+        for value in values {
+            hash.update(match (value, shared) {
+                (Some(value), Some(shared)) => shared.digest_of(value, digest),
+                (Some(value), None) => digest(value),
+                (None, _) => DocumentDigest::default(),
+            });
         }
+        hash.update(primary_key);
         Some(hash.finalize().into())
     }
 
@@ -155,10 +161,11 @@ impl SecondaryIndex {
         &mut self,
         layout: &RowLayout,
         row: &[u8],
+        shared: Option<&SharedRow>,
         bucket: BucketId,
         primary_key: &[u8],
     ) -> usize {
-        if let Some(digest) = self.digest_of(layout, row, primary_key) {
+        if let Some(digest) = self.digest_of(layout, row, shared, primary_key) {
             let versions = self.documents.entry(digest).or_default();
             *versions += 1;
             if *versions > 1 {
@@ -175,8 +182,14 @@ impl SecondaryIndex {
 
     /// Drops the references that [`SecondaryIndex::add_row`] has added for a version.
     #[inline]
-    pub fn remove_row(&mut self, layout: &RowLayout, row: &[u8], primary_key: &[u8]) {
-        if let Some(digest) = self.digest_of(layout, row, primary_key)
+    pub fn remove_row(
+        &mut self,
+        layout: &RowLayout,
+        row: &[u8],
+        shared: Option<&SharedRow>,
+        primary_key: &[u8],
+    ) {
+        if let Some(digest) = self.digest_of(layout, row, shared, primary_key)
             && let Entry::Occupied(mut versions) = self.documents.entry(digest)
         {
             *versions.get_mut() -= 1;
@@ -303,7 +316,7 @@ impl SecondaryIndex {
         primary_key: &[u8],
         row: &[u8],
     ) -> usize {
-        if self.def.is_tree() { 0 } else { self.add_row(layout, row, bucket, primary_key) }
+        if self.def.is_tree() { 0 } else { self.add_row(layout, row, None, bucket, primary_key) }
     }
 
     /// Adds the entry of `row` to a tree, but defers that to [`SecondaryIndex::fill_loaded`], which

@@ -103,7 +103,12 @@ fn value_of(row: &[u8]) -> Option<i32> {
 }
 
 pub fn write(table: u32, bucket: u16, id: i64, row: Option<Bytes>) -> RowWrite {
-    RowWrite { table: TableId(table), bucket: BucketId(bucket), key: key(id), row }
+    RowWrite {
+        table: TableId(table),
+        bucket: BucketId(bucket),
+        key: key(id),
+        row: row.map(Into::into),
+    }
 }
 
 /// Returns a write that stores the row with the primary key `id` in `bucket` of `table`, with its
@@ -113,7 +118,7 @@ pub fn put(table: u32, bucket: u16, id: i64, value: i32) -> RowWrite {
 }
 
 type ModelKey = (TableId, BucketId, Bytes);
-type ModelVersions = Vec<(Timestamp, LogIndex, Option<Bytes>)>;
+type ModelVersions = Vec<(Timestamp, LogIndex, Option<basalt_types::RowBytes>)>;
 
 /// A store and its model, to which the same operations are applied.
 struct StoreAndModel {

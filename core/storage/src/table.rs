@@ -1,6 +1,8 @@
 //! One table on a shard: a primary tree per bucket, the [key directory](crate::key_directory) and
 //! the table's secondary indexes.
 
+mod large_rows;
+
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,8 +11,9 @@ use std::rc::Rc;
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, IndexId, LogIndex, Timestamp, Wire};
 use basalt_expr::index_expression::{ExpressionMeter, row_layout};
-use basalt_types::RowLayout;
+use basalt_types::row::shared::SHARED_VALUE_BYTES;
 use basalt_types::schema::{IndexDef, TableRef};
+use basalt_types::{RowLayout, SharedRow};
 use itertools::{Either, Itertools};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -518,7 +521,7 @@ impl Table {
                     index.queue_row(&self.layout, row, bucket, key.as_slice(), &mut buffer);
                     continue;
                 }
-                filled += index.add_row(&self.layout, row, bucket, key.as_slice()) / 2;
+                filled += index.add_row(&self.layout, row, None, bucket, key.as_slice()) / 2;
             }
             filled += 1;
             last = Some((bucket, key));
@@ -621,6 +624,9 @@ impl Table {
     /// Inserts and indexes a version. Returns whether the key will need garbage collection, because
     /// the version supersedes another or is a tombstone.
     pub fn put(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) -> bool {
+        if let Some(row) = self.shared_copy(bucket, key, version) {
+            return self.put_shared(bucket, key, version.position(), row);
+        }
         self.digests.get_mut().mark_changed(bucket);
         self.index_version(bucket, key, version);
         let tree = self.buckets.get_or_insert(bucket);
@@ -632,7 +638,7 @@ impl Table {
             self.list_key(bucket, key);
         }
         if let Some(replaced) = &replaced {
-            self.unindex_version(bucket, key.into(), replaced.get());
+            self.unindex_version(bucket, key.into(), replaced);
         }
         let follows_row = || replaced.is_none() && self.follows_row(bucket, key);
         let may_insert = is_new || self.has_tombstones && version.row.is_some() && !follows_row();
@@ -643,13 +649,16 @@ impl Table {
 
     /// Returns whether the newest version of `key` supersedes a row, and not a tombstone.
     fn follows_row(&self, bucket: BucketId, key: &[u8]) -> bool {
-        let previous = self.chain(bucket, key).and_then(|chain| chain.versions().nth_back(1));
+        let previous = self.chain(bucket, key).and_then(|chain| chain.headers().nth_back(1));
         previous.is_some_and(|previous| previous.row.is_some())
     }
 
     /// Inserts and indexes the versions in `rows`, whose keys must be strictly ascending. Returns
     /// for each what [`Table::put`] would.
     pub fn put_run(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<bool> {
+        if rows.iter().any(|(_, version)| is_large(*version)) {
+            return rows.iter().map(|(key, version)| self.put(bucket, key, *version)).collect();
+        }
         self.digests.get_mut().mark_changed(bucket);
         let tree = self.buckets.get_or_insert(bucket);
         let before = tree.bytes();
@@ -691,7 +700,7 @@ impl Table {
         horizon: AsOf,
         log: &mut VersionLog,
     ) {
-        if self.cold.is_some() {
+        if self.cold.is_some() || self.bucket(bucket).is_some_and(MvccTree::has_shared_rows) {
             return keys.iter().for_each(|key| self.prune(bucket, key, horizon, log));
         }
         self.digests.get_mut().mark_changed(bucket);
@@ -699,10 +708,10 @@ impl Table {
         let before = tree.bytes();
         let deleted = tree.prune_run(keys, horizon, |key, version, until| {
             log.append_superseded(self.storage_id, bucket, key, version, until);
-            let Some(row) = version.row else { return };
             let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
             for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-                unindex_row(index, &self.layout, row, key);
+                let Some(row) = version.get().row else { return };
+                unindex_row(index, &self.layout, row, version.shared_row(), key);
             }
         });
         self.row_bytes = self.row_bytes + tree.bytes() - before;
@@ -724,9 +733,13 @@ impl Table {
         if self.indexes.iter().any(|index| !index.def().is_tree()) {
             self.term_load = BackfillProgress::NotStarted;
         }
+        let (rows, shared) = self.without_large_rows(rows);
         let tree = self.buckets.get_or_insert(bucket);
         let before = tree.bytes();
-        tree.append(rows);
+        tree.append(&rows);
+        for (key, row) in shared {
+            tree.attach(key, row);
+        }
         self.row_bytes = self.row_bytes + tree.bytes() - before;
     }
 
@@ -812,8 +825,11 @@ impl Table {
         if tree.len() < keys {
             self.unlist_key(bucket, key);
         }
-        for version in &taken {
-            self.unindex_version(bucket, key.into(), version.get());
+        for version in taken {
+            match version {
+                Version::Packed(_) => self.unindex_version(bucket, key.into(), &version),
+                Version::Shared(_) => self.unindex_shared(bucket, key, version),
+            }
         }
     }
 
@@ -854,7 +870,7 @@ impl Table {
                 let backfill = self.backfill.as_mut().map(|backfill| &mut backfill.index);
                 for index in self.indexes.iter_mut().chain(backfill) {
                     if indexes.covers(index.def().id, key) {
-                        unindex_row(index, &self.layout, row, key);
+                        unindex_row(index, &self.layout, row, None, key);
                     }
                 }
             })?;
@@ -901,22 +917,22 @@ impl Table {
         let Some(row) = version.row else { return };
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
         for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-            index.add_row(&self.layout, row, bucket, key);
+            index.add_row(&self.layout, row, None, bucket, key);
         }
     }
 
     /// Removes the index references of a version that was removed from its tree.
     #[inline(always)]
-    fn unindex_version(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
-        let Some(row) = version.row else { return };
+    fn unindex_version(&mut self, bucket: BucketId, key: KeyRef<'_>, version: &Version) {
         if self.indexes.is_empty() && self.backfill.is_none() {
             return;
         }
+        let Some(row) = version.get().row else { return };
         let key = key.to_key();
         let key = key.as_slice();
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
         for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-            unindex_row(index, &self.layout, row, key);
+            unindex_row(index, &self.layout, row, version.shared_row(), key);
         }
     }
 
@@ -968,10 +984,22 @@ impl Table {
 }
 
 /// Drops the reference that a version of the row with the primary key `key` has in `index`.
-fn unindex_row(index: &mut SecondaryIndex, layout: &RowLayout, row: &[u8], key: &[u8]) {
+fn unindex_row(
+    index: &mut SecondaryIndex,
+    layout: &RowLayout,
+    row: &[u8],
+    shared: Option<&SharedRow>,
+    key: &[u8],
+) {
     if !basalt_runtime::canary!(KeepIndexEntry) {
-        index.remove_row(layout, row, key);
+        index.remove_row(layout, row, shared, key);
     }
+}
+
+/// Returns whether the row of `version` is large enough to have values that are worth sharing.
+#[inline]
+fn is_large(version: VersionRef<'_>) -> bool {
+    version.row.is_some_and(|row| row.len() > SHARED_VALUE_BYTES)
 }
 
 fn digest_of(def: &TableRef) -> u64 {

@@ -141,7 +141,7 @@ impl Store {
                     if index.excludes(table.layout(), row) {
                         continue;
                     }
-                    if let Some(digest) = index.digest_of(table.layout(), row, key) {
+                    if let Some(digest) = index.digest_of(table.layout(), row, None, key) {
                         let versions = documents.entry(digest).or_insert(0);
                         *versions += 1;
                         if *versions > 1 {

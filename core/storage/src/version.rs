@@ -10,8 +10,11 @@
 
 use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
+use basalt_types::SharedRow;
 
 const HEADER: usize = 17;
+/// The bytes that stand for a [`SharedRow`] in a B+tree and in a [header](Version::header).
+pub(crate) const PLACEHOLDER: &[u8] = &[0];
 
 /// A borrowed row version with its commit timestamp and log index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +30,17 @@ impl<'a> VersionRef<'a> {
     #[inline]
     pub fn intent(log_index: LogIndex, row: Option<&'a [u8]>) -> VersionRef<'a> {
         VersionRef { ts: Timestamp::MAX, log_index, row }
+    }
+
+    /// Creates the version that stands for a shared row which is `written` at that position.
+    pub(crate) fn placeholder(AsOf { ts, log_index }: AsOf) -> VersionRef<'a> {
+        VersionRef { ts, log_index, row: Some(PLACEHOLDER) }
+    }
+
+    /// Returns the timestamp and the log index, even for an intent.
+    #[inline]
+    pub fn position(self) -> AsOf {
+        AsOf { ts: self.ts, log_index: self.log_index }
     }
 
     #[inline]
@@ -52,7 +66,7 @@ impl<'a> VersionRef<'a> {
     }
 }
 
-/// An owned row version, stored in one allocation:
+/// An owned row version. Unless its row is shared, it is stored in one allocation:
 ///
 /// | offset | bytes | field                          |
 /// |--------|-------|--------------------------------|
@@ -61,7 +75,10 @@ impl<'a> VersionRef<'a> {
 /// | 16     | 1     | 1 for a row, 0 for a tombstone |
 /// | 17     |       | the row                        |
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Version(Box<[u8]>);
+pub enum Version {
+    Packed(Box<[u8]>),
+    Shared(Box<(AsOf, SharedRow)>),
+}
 
 impl From<VersionRef<'_>> for Version {
     fn from(VersionRef { ts, log_index, row }: VersionRef<'_>) -> Version {
@@ -70,29 +87,49 @@ impl From<VersionRef<'_>> for Version {
         bytes.extend_from_slice(&log_index.0.to_le_bytes());
         bytes.push(u8::from(row.is_some()));
         bytes.extend_from_slice(row.unwrap_or_default());
-        Version(bytes.into_boxed_slice())
+        Version::Packed(bytes.into_boxed_slice())
     }
 }
 
 impl Version {
+    /// Returns the version with its whole row, for which it may have to copy a shared one.
     #[inline]
     pub fn get(&self) -> VersionRef<'_> {
-        VersionRef {
-            ts: Timestamp(self.number(0)),
-            log_index: LogIndex(self.number(8)),
-            row: (self.0[16] == 1).then(|| &self.0[HEADER..]),
+        match self.shared_row() {
+            Some(row) => VersionRef { row: Some(row.whole()), ..self.header() },
+            None => self.header(),
+        }
+    }
+
+    /// Returns the version for a caller that only needs to know whether it has a row.
+    #[inline]
+    pub fn header(&self) -> VersionRef<'_> {
+        match self {
+            Version::Packed(bytes) => {
+                let (header, row) = bytes.split_at(HEADER);
+                let numbers = header.as_chunks::<8>().0;
+                VersionRef {
+                    ts: Timestamp(u64::from_le_bytes(numbers[0])),
+                    log_index: LogIndex(u64::from_le_bytes(numbers[1])),
+                    row: (header[16] == 1).then_some(row),
+                }
+            }
+            Version::Shared(shared) => VersionRef::placeholder(shared.0),
         }
     }
 
     #[inline]
-    pub fn heap_bytes(&self) -> u64 {
-        allocation_bytes(self.0.len())
+    pub fn shared_row(&self) -> Option<&SharedRow> {
+        if let Version::Shared(shared) = self { Some(&shared.1) } else { None }
     }
 
-    fn number(&self, at: usize) -> u64 {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&self.0[at..at + 8]);
-        u64::from_le_bytes(bytes)
+    /// Returns the allocated bytes. A shared row counts in full, because a reader may copy it.
+    #[inline]
+    pub fn heap_bytes(&self) -> u64 {
+        match self {
+            Version::Packed(bytes) => allocation_bytes(bytes.len()),
+            Version::Shared(shared) => allocation_bytes(shared.1.heap_bytes()),
+        }
     }
 }
 

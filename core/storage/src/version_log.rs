@@ -19,9 +19,10 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 
 use basalt_base::{BucketId, Timestamp};
+use basalt_types::SharedRow;
 use bytes::Buf;
 
-use crate::version::VersionRef;
+use crate::version::{Version, VersionRef};
 
 /// The bounds of a segment's size in bytes, unless one record is larger. Both are powers of two.
 const SEGMENT_BYTES: Range<u64> = 512..64 << 10;
@@ -31,6 +32,8 @@ const SEGMENT_DIVISOR: u64 = 16;
 const EVICTION_DIVISOR: u64 = 64;
 /// The size of a record's period, bucket, kind, key length and row length.
 const HEADER_BYTES: usize = 8 + 8 + 2 + 1 + 4 + 4;
+/// The size in bytes of a segment that begins with a shared row.
+const SHARING_SEGMENT_BYTES: u64 = 4 << 10;
 
 /// The reason for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +54,9 @@ pub struct VersionRecord<'a> {
     pub period: Range<Timestamp>,
     pub bucket: BucketId,
     pub key: &'a [u8],
-    /// The encoded row, which is never empty, or `None` for a delete.
+    /// The encoded row, which is never empty, or `None` for a delete or a shared row.
     pub row: Option<&'a [u8]>,
+    pub shared_row: Option<&'a SharedRow>,
 }
 
 impl<'a> VersionRecord<'a> {
@@ -82,7 +86,8 @@ impl<'a> VersionRecord<'a> {
         let kind = kinds[usize::from(bytes.get_u8())];
         let (key_len, row_len) = (bytes.get_u32_le() as usize, bytes.get_u32_le() as usize);
         let (key, row) = bytes[..key_len + row_len].split_at(key_len);
-        VersionRecord { kind, period, bucket, key, row: Some(row).filter(|row| !row.is_empty()) }
+        let row = Some(row).filter(|row| !row.is_empty());
+        VersionRecord { kind, period, bucket, key, row, shared_row: None }
     }
 }
 
@@ -94,6 +99,42 @@ struct Segment {
     records: Vec<u8>,
     /// The latest end of a record's period.
     newest: Timestamp,
+    /// The shared rows by the offsets of their records. All have the same allocation.
+    shared_rows: Vec<(usize, SharedRow)>,
+    /// The memory of `records` and `shared_rows`, as if no table used their allocation anymore.
+    bytes: u64,
+}
+
+impl Segment {
+    #[inline(always)]
+    fn has_room_for(&self, record: &VersionRecord<'_>) -> bool {
+        let is_known =
+            |row: &SharedRow| self.shared_rows.last().is_some_and(|(_, of)| of.shares_with(row));
+        self.records.capacity() - self.records.len() >= record.size()
+            && record.shared_row.is_none_or(is_known)
+    }
+
+    /// Appends `record`, and returns the memory that it takes outside of `records`, in bytes.
+    #[inline(always)]
+    fn push(&mut self, record: &VersionRecord<'_>) -> u64 {
+        let offset = self.records.len();
+        self.newest = self.newest.max(record.period.end);
+        record.write(&mut self.records);
+        let Some(row) = record.shared_row else { return 0 };
+        let own_bytes = row.size() - row.values().len() + size_of::<(usize, SharedRow)>();
+        let bytes = own_bytes + if self.shared_rows.is_empty() { row.heap_bytes() } else { 0 };
+        self.shared_rows.push((offset, row.clone()));
+        self.bytes += bytes as u64;
+        bytes as u64
+    }
+
+    /// Returns the record at `offset`, or `None` at the end.
+    fn read(&self, offset: usize) -> Option<VersionRecord<'_>> {
+        let rest = Some(&self.records[offset..]).filter(|rest| !rest.is_empty())?;
+        let found = self.shared_rows.binary_search_by_key(&offset, |(offset, _)| *offset);
+        let shared_row = found.ok().map(|at| &self.shared_rows[at].1);
+        Some(VersionRecord { shared_row, ..VersionRecord::read(rest) })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -108,10 +149,10 @@ struct TableLog {
 impl TableLog {
     /// Frees the oldest segment, and returns its size in bytes.
     fn evict_oldest(&mut self) -> u64 {
-        let Some(Segment { records, newest, .. }) = self.segments.pop_front() else { return 0 };
+        let Some(Segment { bytes, newest, .. }) = self.segments.pop_front() else { return 0 };
         self.complete_from = self.complete_from.max(newest);
-        self.bytes -= records.capacity() as u64;
-        records.capacity() as u64
+        self.bytes -= bytes;
+        bytes
     }
 }
 
@@ -183,12 +224,14 @@ impl VersionLog {
         storage_id: u64,
         bucket: BucketId,
         key: &[u8],
-        VersionRef { ts, row, .. }: VersionRef<'_>,
+        version: &Version,
         until: Timestamp,
     ) {
+        let (VersionRef { ts, row, .. }, shared_row) = (version.header(), version.shared_row());
         if row.is_some() {
-            let kind = RecordKind::Superseded;
-            self.append(storage_id, &VersionRecord { kind, period: ts..until, bucket, key, row });
+            let (kind, period) = (RecordKind::Superseded, ts..until);
+            let row = row.filter(|_| shared_row.is_none());
+            self.append(storage_id, &VersionRecord { kind, period, bucket, key, row, shared_row });
         }
     }
 
@@ -197,24 +240,35 @@ impl VersionLog {
     pub fn append(&mut self, storage_id: u64, record: &VersionRecord<'_>) {
         let Some(bytes_max) = self.bytes_max.filter(|_| !record.period.is_empty()) else { return };
         let table = self.tables.entry(storage_id).or_default();
-        if let Some(last) = table.segments.back_mut()
-            && last.records.capacity() - last.records.len() >= record.size()
-        {
-            last.newest = last.newest.max(record.period.end);
-            return record.write(&mut last.records);
+        if let Some(last) = table.segments.back_mut().filter(|last| last.has_room_for(record)) {
+            let added = last.push(record);
+            if added > 0 {
+                (table.bytes, self.bytes) = (table.bytes + added, self.bytes + added);
+                self.evict(bytes_max);
+            }
+            return;
         }
-        let usual = (table.bytes / SEGMENT_DIVISOR).next_power_of_two();
+        let usual = match record.shared_row {
+            Some(_) => SHARING_SEGMENT_BYTES,
+            None => (table.bytes / SEGMENT_DIVISOR).next_power_of_two(),
+        };
         let bytes = usual.clamp(SEGMENT_BYTES.start, SEGMENT_BYTES.end).max(record.size() as u64);
-        if bytes > bytes_max {
+        if bytes + record.shared_row.map_or(0, SharedRow::heap_bytes) as u64 > bytes_max {
             table.complete_from = table.complete_from.max(record.period.end);
             return;
         }
-        let mut records = Vec::with_capacity(bytes as usize);
-        record.write(&mut records);
-        table.bytes += records.capacity() as u64;
-        self.bytes += records.capacity() as u64;
         self.next_segment += 1;
-        let segment = Segment { number: self.next_segment, records, newest: record.period.end };
+        let records = Vec::with_capacity(bytes as usize);
+        let mut segment = Segment {
+            number: self.next_segment,
+            bytes: records.capacity() as u64,
+            records,
+            newest: record.period.end,
+            shared_rows: Vec::new(),
+        };
+        segment.push(record);
+        table.bytes += segment.bytes;
+        self.bytes += segment.bytes;
         table.segments.push_back(segment);
         self.evict(bytes_max);
     }
@@ -246,8 +300,7 @@ impl VersionLog {
         let first = segments.partition_point(|segment| segment.number < position.segment);
         segments.range(first..).filter(|segment| segment.newest > at).find_map(|segment| {
             let offset = if segment.number == position.segment { position.offset } else { 0 };
-            let rest = Some(&segment.records[offset..]).filter(|rest| !rest.is_empty())?;
-            let record = VersionRecord::read(rest);
+            let record = segment.read(offset)?;
             *position = LogPosition { segment: segment.number, offset: offset + record.size() };
             Some(record)
         })
@@ -262,7 +315,14 @@ mod tests {
 
     fn record(until: u64, row: &[u8]) -> VersionRecord<'_> {
         let (period, row) = (Timestamp(until - 1)..Timestamp(until), Some(row));
-        VersionRecord { kind: RecordKind::Superseded, period, bucket: BucketId(7), key: b"k", row }
+        VersionRecord {
+            kind: RecordKind::Superseded,
+            period,
+            bucket: BucketId(7),
+            key: b"k",
+            row,
+            shared_row: None,
+        }
     }
 
     proptest! {

@@ -376,7 +376,7 @@ impl TestDb {
         for write in writes {
             let row_key = (write.table, write.bucket, write.key.to_vec());
             match write.row {
-                Some(row) => self.rows.insert(row_key, row),
+                Some(row) => self.rows.insert(row_key, row.into_bytes()),
                 None => self.rows.remove(&row_key),
             };
         }

@@ -157,13 +157,87 @@ fn scan_copies_no_large_value_that_it_does_not_use() {
     session.examine("analyze d");
     let width = "select 'width ' || avg_width / 1000 from pg_stats where attname = 'a'";
     session.expect(width, "width 219");
-    let layout = basalt_types::RowLayout::from_types([basalt_types::SqlType::Text; 3], 0);
-    let values = ["x".repeat(70_000), "kept".into(), "y".repeat(3_000)];
-    let mut bytes = Vec::new();
-    layout.encode(&values.map(basalt_types::Datum::text), &mut bytes).unwrap();
-    let row = basalt_types::RowRef::new(&layout, &bytes).unwrap();
-    let narrowed = row.without_unused_values(|column| column == 1).unwrap();
-    assert_eq!(narrowed.len(), bytes.len() - 73_000);
-    let narrowed = basalt_types::RowRef::new(&layout, &narrowed).unwrap();
-    assert_eq!(narrowed.raw(1).unwrap(), Some(&b"kept"[..]));
+}
+
+/// Returns the address of the large values in each version of the row 1 of `d` on the node `at`,
+/// which is `None` if the version is not shared.
+fn addresses(world: &World, at: usize) -> Vec<Option<usize>> {
+    world.state(at, |state| {
+        let store = &state.replicas.shard.as_ref().unwrap().store;
+        let table = store.tables().find(|table| table.name == "d").unwrap().id;
+        let row = store.writes().find(|write| write.table == table && write.key.ends_with(&[1]));
+        let row = row.unwrap();
+        let address = |ts| store.get_shared(table, row.bucket, &row.key, ts);
+        let versions = store.version_headers(table, row.bucket, &row.key);
+        versions.map(|of| address(of.ts).map(|row| row.values().as_ptr().addr())).collect()
+    })
+}
+
+#[test]
+fn versions_share_their_large_values_on_every_replica() {
+    let mut session = Session::on_node(cluster_of(1, 3, |_| ()), 1);
+    session.examine(
+        "create table d (id int primary key, slug text unique, a text, b bytea, title text,
+            views int check (views < 100), parent int references d);
+        create index on d (views);
+        insert into d select g, 's' || g, repeat('é', 20000), repeat(md5('b'), 1000)::bytea, 't', 0
+        from generate_series(1, 3) g",
+    );
+    session.world.run(Duration::from_secs(1));
+    let first = Vec::from_iter((0..3).map(|at| addresses(&session.world, at)[0].unwrap()));
+    let (reader, seen) = (ConnId(9), "select title || views || length(a) from d where id = 1");
+    session.world.connect(1, reader);
+    session.world.expect(1, reader, &[("begin", "BEGIN"), (seen, "t020000")]);
+    for sql in [
+        "update d set views = views + 1 where id = 1",
+        "update d set title = null, views = views + 1 where slug = 's1' returning views",
+        "update d set title = 'a longer title', parent = 2 where views > 0",
+        "update d set slug = 'other' where id = 1",
+        "insert into d (id) values (1), (4) on conflict (id) do update set views = d.views + 1",
+        "begin; update d set views = views + 1 where id = 1;
+            update d set views = views + 1 where id = 1; commit",
+        "update d set views = views + 1",
+    ] {
+        session.examine(sql);
+        session.world.run(Duration::from_millis(200));
+        for (at, first) in first.iter().enumerate() {
+            assert!(addresses(&session.world, at).iter().all(|of| *of == Some(*first)), "{sql}");
+        }
+    }
+    session.world.expect(1, reader, &[(seen, "t020000"), ("rollback", "ROLLBACK")]);
+    let shown = format!("contains (1, other, {}..., \\x", "é".repeat(32));
+    session.expect("update d set views = 100 where slug = 'other'", &shown);
+    session.examine("update d set title = repeat('x', 5000) where id = 1");
+    session.examine("delete from d where slug = 's3'");
+    session.world.run(Duration::from_secs(2));
+    session.expect(
+        "select count(*) || ' intact, ' || sum(views) || ' views' from d
+        where a = repeat('é', 20000) and b = repeat(md5('b'), 1000)::bytea",
+        "2 intact, 7 views",
+    );
+    session.world.check_stores();
+    assert_replicas_agree(&session.world);
+}
+
+#[test]
+fn update_takes_no_memory_for_a_large_value_that_it_does_not_use() {
+    let mut session = Session::new();
+    session.examine(
+        "create table d (id int primary key, a text, views int);
+        insert into d values (1, repeat('x', 1000000), 0)",
+    );
+    session.world.run(Duration::from_secs(2));
+    let before = session.run("select clock_timestamp()");
+    let before = before.lines().nth(1).unwrap().to_owned();
+    for _ in 0..20 {
+        session.examine("update d set views = views + 1 where id = 1");
+    }
+    session.world.run(Duration::from_secs(2));
+    let history = session
+        .world
+        .state(0, |state| state.replicas.shard.as_ref().unwrap().store.old_versions.bytes());
+    assert!(history < 1_100_000, "the old versions take {history} bytes");
+    let past = format!("begin as of system time '{before}'");
+    session.examine(&past);
+    session.expect("select views || ' of ' || length(a) from d", "0 of 1000000");
 }

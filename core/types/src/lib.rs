@@ -112,6 +112,8 @@ pub use format_settings::{FormatSettings, TextContext};
 pub use identifier::{quote_identifier, quote_literal};
 pub use memcomparable::KeyOrder;
 pub use record::Record;
+pub use row::parts::{RowBytes, RowParts};
+pub use row::shared::SharedRow;
 pub use row::{ColumnReader, RowLayout, RowRef};
 pub use row_write::RowWrite;
 pub use sql_type::SqlType;

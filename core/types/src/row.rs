@@ -27,7 +27,8 @@
 //! row's other columns, so that a new index needs no rewrite of its table.
 
 pub mod assembler;
-pub mod narrow;
+pub mod parts;
+pub mod shared;
 pub mod splice;
 
 use std::ops::Range;
@@ -67,6 +68,12 @@ enum ColumnSlot {
     Fixed { offset: usize, width: usize },
     /// A variable-width column, by its index among the variable-width columns.
     Variable { index: usize },
+}
+
+impl ColumnSlot {
+    fn is_variable(self) -> bool {
+        matches!(self, ColumnSlot::Variable { .. })
+    }
 }
 
 /// Returns the bytes that a value of type `ty` takes in a row, or `None` if they vary.

@@ -5,6 +5,8 @@ use basalt_base::encode::Wire;
 use basalt_base::ids::{BucketId, TableId};
 use bytes::Bytes;
 
+use crate::row::parts::RowBytes;
+
 /// An upsert or deletion of one row.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RowWrite {
@@ -13,7 +15,7 @@ pub struct RowWrite {
     /// The primary key, in memcomparable encoding.
     pub key: Bytes,
     /// The new encoded row, or `None` to delete the row.
-    pub row: Option<Bytes>,
+    pub row: Option<RowBytes>,
 }
 
 impl RowWrite {
@@ -27,12 +29,18 @@ impl RowWrite {
         const CACHE_LINE_BYTES: usize = 64;
         let mut bits = 0;
         for write in writes {
-            let row = write.row.as_deref().unwrap_or_default();
+            let row = write.row.as_ref().map_or(&[][..], |row| row.parts().head());
             for byte in [write.key.last(), row.first(), row.get(CACHE_LINE_BYTES), row.last()] {
                 bits |= byte.copied().unwrap_or(0);
             }
         }
         std::hint::black_box(bits);
+    }
+
+    /// Returns the size of the new row in bytes, which is 0 for a delete.
+    #[inline]
+    pub fn row_len(&self) -> usize {
+        self.row.as_ref().map_or(0, RowBytes::len)
     }
 
     /// Returns the table, bucket and key of the row, by which the writes of a transaction are
@@ -54,6 +62,11 @@ impl Wire for RowWrite {
 
     fn read(r: &mut Reader) -> CodecResult<RowWrite> {
         let (table, bucket) = Wire::read(r)?;
-        Ok(RowWrite { table, bucket, key: r.bytes()?, row: r.option(Reader::bytes)? })
+        Ok(RowWrite {
+            table,
+            bucket,
+            key: r.bytes()?,
+            row: r.option(Reader::bytes)?.map(Into::into),
+        })
     }
 }

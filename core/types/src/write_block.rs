@@ -42,7 +42,7 @@ pub struct BlockBuilder {
 impl WriteBlock {
     /// Returns the block with `writes`.
     pub fn of(writes: &[RowWrite]) -> WriteBlock {
-        let size = |write: &RowWrite| write.key.len() + write.row.as_ref().map_or(0, Bytes::len);
+        let size = |write: &RowWrite| write.key.len() + write.row_len();
         let bytes = writes.iter().map(size).sum::<usize>() + writes.len() * OVERHEAD_BYTES_MAX;
         let mut block = BlockBuilder::with_capacity(bytes);
         for group in writes.chunks(RowWrite::PREFETCHED) {
@@ -116,7 +116,7 @@ impl WriteBlock {
     /// Returns `write`, which must belong to this block, as a value that shares its memory.
     pub fn share(&self, write: &BlockWrite<'_>) -> RowWrite {
         let (key, row) = (self.bytes.slice_ref(write.key), write.row);
-        let row = row.map(|row| self.bytes.slice_ref(row));
+        let row = row.map(|row| self.bytes.slice_ref(row).into());
         RowWrite { table: write.table, bucket: write.bucket, key, row }
     }
 

@@ -392,7 +392,7 @@ fn shard_entries() -> Vec<(&'static str, ShardEntry)> {
         key: Bytes::from_static(b"k"),
         row,
     };
-    let writes = vec![write(Some(Bytes::from_static(b"row"))), write(None)];
+    let writes = vec![write(Some(Bytes::from_static(b"row").into())), write(None)];
     let (_, change) = schema_changes().remove(0);
     let value = OmittedValue { offset: 2, base_offset: 4, bytes: 3_000 };
     let patches = vec![RowPatch { position: 0, base_bytes: 3_005, values: vec![value] }];

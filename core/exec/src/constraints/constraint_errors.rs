@@ -288,14 +288,24 @@ fn quoted_key(
 fn quoted_row(table: &TableDef, row: &[Datum]) -> QuotedValues {
     let declared = (0..row.len()).filter(|at| !table.columns[*at].hidden);
     let (columns, values) =
-        declared.map(|at| (table.columns[at].name.clone(), value(table, at, row))).unzip();
+        declared.map(|at| (table.columns[at].name.clone(), short_value(table, at, row))).unzip();
     QuotedValues { table: table.id, owner: table.owner, columns, values, redacted_detail: None }
 }
 
 fn failing_row(table: &TableDef, row: &[Datum]) -> String {
     let declared = (0..row.len()).filter(|at| !table.columns[*at].hidden);
-    let values: Vec<String> = declared.map(|at| value(table, at, row)).collect();
+    let values: Vec<String> = declared.map(|at| short_value(table, at, row)).collect();
     format!("Failing row contains ({}).", values.join(", "))
+}
+
+/// Returns a value of a failing row, of which PostgreSQL shows only the start.
+fn short_value(table: &TableDef, column: usize, row: &[Datum]) -> String {
+    const SHOWN_BYTES: usize = 64;
+    let text = value(table, column, row);
+    if text.len() <= SHOWN_BYTES {
+        return text;
+    }
+    format!("{}...", &text[..text.floor_char_boundary(SHOWN_BYTES)])
 }
 
 fn value(table: &TableDef, column: usize, row: &[Datum]) -> String {

@@ -5,16 +5,17 @@ mod global;
 mod narrow;
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::task::{Poll, ready};
 
-use basalt_base::{BucketId, SqlError, SqlResult, Wire};
+use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::ColumnSet;
 use basalt_plan::access_path::ProvidedOrder;
 use basalt_plan::explain::Carrier;
 use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{Access, Buckets, TableScan};
-use basalt_types::row::narrow::LARGE_VALUE_BYTES;
+use basalt_types::row::parts::LARGE_VALUE_BYTES;
 use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
 use basalt_types::{Datum, RowRef, SqlType};
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use super::key_ranges::{PrefixedRange, ScannedKey};
 use super::nearest::{NearestScan, Progress};
 use super::ordered::Merge;
 use crate::ExecContext;
+use crate::carried_values::CarriedValues;
 use crate::operator::{
     BATCH_ROWS, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
     Operator, Row,
@@ -82,6 +84,8 @@ pub struct TableScanExec<'p> {
     global: Option<GlobalScan<'p>>,
     /// The rows that have yet to be fetched for the entries that were read.
     targets: VecDeque<RowLocation>,
+    /// The values to abbreviate, if the scan finds the rows that its statement changes.
+    carried: Option<Rc<CarriedValues<'p>>>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
@@ -185,7 +189,13 @@ impl<'p> TableScanExec<'p> {
             parses_documents: false,
             global: None,
             targets: VecDeque::new(),
+            carried: None,
         }
+    }
+
+    /// Creates the operator for the source of the command that has the `carried` values.
+    pub(crate) fn for_target(plan: &'p TableScan, carried: Rc<CarriedValues<'p>>) -> Self {
+        TableScanExec { carried: Some(carried), ..TableScanExec::new(plan, false) }
     }
 
     /// Reads, filters and projects the next batch and returns the result of calling `consume` on
@@ -313,7 +323,7 @@ impl<'p> TableScanExec<'p> {
         let mut rows = found.rows();
         let mut bytes: usize = rows.iter().map(|row| row.len()).sum();
         if bytes > rows.len() * LARGE_VALUE_BYTES
-            && let Some(narrowed) = narrow_rows(self.plan, &rows)
+            && let Some(narrowed) = narrow_rows(self.plan, local(&self.carried, context), &rows)
         {
             drop(rows);
             found = narrowed;
@@ -593,7 +603,13 @@ impl<'p> TableScanExec<'p> {
                         false if self.global.is_some() => {
                             context.reader.get(table, *bucket, key)?
                         }
-                        false => get_used_columns(self.plan, *bucket, key, context)?,
+                        false => get_used_columns(
+                            self.plan,
+                            local(&self.carried, context),
+                            *bucket,
+                            key,
+                            context,
+                        )?,
                     };
                     if let Some(row) = row {
                         found.add_shared(&row);
@@ -758,6 +774,14 @@ impl Operator for TableScanExec<'_> {
         self.to_skip = if is_skipped { count } else { 0 };
         Ok(is_skipped)
     }
+}
+
+/// Returns the `carried` values unless restoring them would cost a round trip.
+fn local<'c, 'p>(
+    carried: &'c Option<Rc<CarriedValues<'p>>>,
+    context: &ExecContext<'_>,
+) -> Option<&'c CarriedValues<'p>> {
+    carried.as_deref().filter(|_| !context.reader.is_remote())
 }
 
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the

@@ -51,11 +51,13 @@ mod upsert_batch;
 pub mod write_set;
 pub mod write_sorter;
 
+use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlResult, TableId};
 use basalt_plan::Prepared;
 
+use crate::carried_values::CarriedValues;
 use crate::spill::key_set::KeySet;
 use crate::{CommandTag, ExecContext, ExecOutcome};
 use foreign_keys::{CheckRun, ConstraintModes, KeyQueue};
@@ -91,6 +93,7 @@ impl std::fmt::Debug for StatementEvents {
 pub struct StatementWrites<'p> {
     pub prepared: &'p Prepared,
     pub sets: WriteSets<'p>,
+    carried: Rc<CarriedValues<'p>>,
     pub events: StatementEvents,
     modes: ConstraintModes,
     /// The foreign key checks that wait for the commit.
@@ -117,6 +120,7 @@ impl<'p> StatementWrites<'p> {
         StatementWrites {
             prepared,
             sets: WriteSets::new(prepared),
+            carried: Rc::new(CarriedValues::new(prepared)),
             events: StatementEvents::default(),
             modes,
             deferred_checks: Vec::new(),
@@ -166,7 +170,10 @@ impl<'p> StatementWrites<'p> {
             }
         }
         let slice = context.slice;
+        let mut restored = self.output.writes.len();
         while let Some(count) = self.sets.drain_some(&mut self.output) {
+            self.carried.restore(&mut self.output.writes[restored..], context)?;
+            restored = self.output.writes.len();
             slice.charge_rows(count.div_ceil(CHANGES_PER_ROW));
             if slice.is_exhausted() {
                 return Poll::Pending;

@@ -27,6 +27,7 @@ use super::row_rules::{NewValue, RowLocation, RowRules};
 use super::step::{already_modified, is_unchanged};
 use super::unique_key::UniqueKey;
 use super::write_set::{Change, WriteSets, indexes_with_entries};
+use crate::carried_values::CarriedValues;
 use crate::key_encoding::{check_length, locate};
 use crate::operator::{eval_exprs, limit_value};
 use crate::operators::scan;
@@ -41,6 +42,7 @@ const GROWTH_BYTES: usize = 48;
 
 /// A statement that reads, locks or changes at most one row.
 pub struct PointStatement<'p> {
+    prepared: &'p Prepared,
     rules: RowRules<'p>,
     command: Command<'p>,
     /// The `RETURNING` list, or the select list of a query.
@@ -72,14 +74,19 @@ impl<'p> Lookup<'p> {
     }
 
     /// Returns the stored row if it exists and passes the filter. Only the columns that the scan
-    /// uses can be read from it.
+    /// uses can be read from it, and the `carried` values are abbreviated.
     #[inline(always)]
-    fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Bytes)>> {
+    fn find(
+        &self,
+        carried: Option<&CarriedValues<'_>>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<(RowLocation, Bytes)>> {
         let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
             return Ok(None);
         };
-        let Some(stored) = scan::get_used_columns(self.scan, bucket, &key, context)? else {
+        let Some(stored) = scan::get_used_columns(self.scan, carried, bucket, &key, context)?
+        else {
             return Ok(None);
         };
         if let Some(filter) = filter
@@ -232,7 +239,7 @@ impl<'p> PointStatement<'p> {
         let is_chosen = is_simple
             && !basalt_runtime::probe::is_reference()
             && !basalt_runtime::buggify!("statement: a point write takes the general path");
-        is_chosen.then_some(PointStatement { rules, command, returning, foreign_keys })
+        is_chosen.then_some(PointStatement { prepared, rules, command, returning, foreign_keys })
     }
 
     /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
@@ -293,7 +300,14 @@ impl<'p> PointStatement<'p> {
         context.slice.charge_rows(1);
         match &self.command {
             Command::Insert(values, projection) => self.insert(values, *projection, context, sink),
-            Command::Update(lookup, plan) => self.update(lookup, plan, context, sink),
+            Command::Update(lookup, plan) => {
+                let carried = CarriedValues::new(self.prepared);
+                let found =
+                    lookup.find((!context.reader.is_remote()).then_some(&carried), context)?;
+                let mut outcome = self.update(found, lookup, plan, context, sink)?;
+                carried.restore(&mut outcome.writes, context)?;
+                Ok(outcome)
+            }
             Command::Delete(lookup) => self.delete(lookup, context, sink),
             Command::Select(selection) => {
                 let count = self.select(selection, context, sink)?;
@@ -431,7 +445,7 @@ impl<'p> PointStatement<'p> {
         if limit_value(*limit, context)? == 0 {
             return Ok(0);
         }
-        let Some(((bucket, key), stored)) = lookup.find(context)? else { return Ok(0) };
+        let Some(((bucket, key), stored)) = lookup.find(None, context)? else { return Ok(0) };
         let mut row = RowRef::new(self.rules.layout, &stored)?.project(&lookup.scan.columns)?;
         if let Some(locking) = *locking {
             context.reader.lock_row(self.rules.table, bucket, &key, locking)?;
@@ -448,7 +462,8 @@ impl<'p> PointStatement<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
-        let Some((location, stored)) = lookup.find(context)? else {
+        let carried = CarriedValues::new(self.prepared);
+        let Some((location, stored)) = lookup.find(Some(&carried), context)? else {
             return Ok(ExecOutcome::without_writes(CommandTag::Delete(0)));
         };
         let write = self.remove_row(location);
@@ -459,14 +474,16 @@ impl<'p> PointStatement<'p> {
         Ok(outcome(CommandTag::Delete(1), vec![write]))
     }
 
+    /// Updates the row that `lookup` has `found`, if any.
     fn update(
         &self,
+        found: Option<(RowLocation, Bytes)>,
         lookup: &Lookup<'_>,
         plan: &Update,
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
-        let Some((location, stored)) = &lookup.find(context)? else {
+        let Some((location, stored)) = &found else {
             return Ok(ExecOutcome::without_writes(CommandTag::Update(0)));
         };
         let (rules, old) = (self.rules, RowRef::new(self.rules.layout, stored)?);
@@ -600,7 +617,7 @@ impl<'p> PointStatement<'p> {
         context.memory.reserve(bytes.len())?;
         let mut row = Bytes::from(bytes);
         let (table, key) = (self.rules.table.id, row.split_to(key.len()));
-        Ok(RowWrite { table, bucket: *bucket, key, row: Some(row) })
+        Ok(RowWrite { table, bucket: *bucket, key, row: Some(row.into()) })
     }
 }
 

@@ -132,7 +132,9 @@ impl<'p> UpsertExec<'p> {
             if self.is_ahead && set.violates_other_key(row, self.target, context)? {
                 break;
             }
-            sink.row(&set.insert_unless_conflict(row, self.target, context)?.unwrap_or_default())?;
+            sink.row(
+                &set.insert_unless_conflict(row, self.target, None, context)?.unwrap_or_default(),
+            )?;
             self.done += 1;
         }
         Poll::Ready(Ok(()))

@@ -300,7 +300,8 @@ impl<'p> TableWriter<'p> {
                     upsert(table, vec![row.clone()], target, false, writes, context)?;
                 outcomes.pop().and_then(|outcome| outcome.existing)
             } else {
-                writes.sets.of(self.rules).insert_unless_conflict(row, target, context)?
+                let carried = (!context.reader.is_remote()).then_some(&*writes.carried);
+                writes.sets.of(self.rules).insert_unless_conflict(row, target, carried, context)?
             }
         };
         if let Some(existing) = existing {

@@ -20,6 +20,7 @@ use super::change_map::{ChangeMap, UncheckedKey};
 use super::change_order::{ChangeOrder, KeyReuse, RowOrder};
 use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
+use crate::carried_values::CarriedValues;
 use crate::operator::Row;
 use crate::remote::prefetch;
 use crate::{ConstraintLocks, ExecContext, Reader};
@@ -332,6 +333,28 @@ impl<'p> WriteSet<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
+        self.conflict_with(arbiters, row, None, context)
+    }
+
+    /// Like [`WriteSet::conflict`], but abbreviates the `carried` values of a stored row.
+    fn conflict_with(
+        &self,
+        arbiters: Option<Arbiters>,
+        row: &[Datum],
+        carried: Option<&CarriedValues<'_>>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Conflict>> {
+        let read = |location: &RowLocation| match carried {
+            Some(carried) if self.rows.get(location.0, &location.1).is_none() => {
+                let copy = |row: &[u8]| {
+                    Bytes::from(carried.abbreviate(row).unwrap_or_else(|| row.to_vec()))
+                };
+                let stored =
+                    context.reader.get_with(self.rules.table, location.0, &location.1, &copy)?;
+                stored.map(|row| RowRef::new(self.rules.layout, &row)?.datums()).transpose()
+            }
+            _ => self.current_row(location, context),
+        };
         for key in unique_keys(self.rules.table) {
             let location = match key {
                 _ if arbiters.is_some_and(|arbiters| !arbiters.contains(key)) => None,
@@ -340,7 +363,7 @@ impl<'p> WriteSet<'p> {
             };
             // If an index entry is outdated and its row is gone, the statement fails validation.
             if let Some(location) = location
-                && let Some(row) = self.current_row(&location, context)?
+                && let Some(row) = read(&location)?
             {
                 return Ok(Some(Conflict { key, location, row }));
             }
@@ -361,17 +384,19 @@ impl<'p> WriteSet<'p> {
             && self.conflict(None, row, context)?.is_some())
     }
 
-    /// Inserts `row`, or returns the row that it conflicts with in `target`.
+    /// Inserts `row`, or returns the row that it conflicts with in `target`, with its `carried`
+    /// values abbreviated.
     ///
     /// # Errors
     /// 23505 for a conflict in another unique key.
-    pub fn insert_unless_conflict(
+    pub(crate) fn insert_unless_conflict(
         &mut self,
         row: &[Datum],
         target: ConflictTarget,
+        carried: Option<&CarriedValues<'_>>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Row>> {
-        let Some(conflict) = self.conflict(target.arbiters, row, context)? else {
+        let Some(conflict) = self.conflict_with(target.arbiters, row, carried, context)? else {
             let inserted = self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context);
             if let (Err(_), Some(arbiters)) = (&inserted, target.arbiters) {
                 // If another transaction commits this value, the row is not inserted at all.
@@ -672,6 +697,11 @@ fn append_writes(
                 orders.push(order);
             }
         }
-        writes.push(RowWrite { table: table.id, bucket, key: change.key, row: change.value });
+        writes.push(RowWrite {
+            table: table.id,
+            bucket,
+            key: change.key,
+            row: change.value.map(Into::into),
+        });
     })
 }

@@ -192,8 +192,11 @@ impl EntryBuilder {
                     return Poll::Pending;
                 };
                 let is_newest = self.added_versions == 0;
-                let row =
-                    if is_newest { place.row.clone() } else { row.map(Bytes::copy_from_slice) };
+                let row = if is_newest {
+                    place.row.clone()
+                } else {
+                    row.map(basalt_types::RowBytes::copy_from_slice)
+                };
                 let write = RowWrite { row, ..place.clone() };
                 self.add(context, RowVersion { write, statement, order, is_newest });
                 self.added_versions += 1;
@@ -226,7 +229,7 @@ impl EntryBuilder {
         let origin = |rank| Origin { statement, rank, previous: None };
         self.push(context, Item { write: write.clone(), origin: origin(rank), is_newest });
         for (rank, row) in earlier.into_iter().rev() {
-            let write = RowWrite { row, ..write.clone() };
+            let write = RowWrite { row: row.map(Into::into), ..write.clone() };
             self.push(context, Item { write, origin: origin(Some(rank)), is_newest: false });
         }
     }
@@ -253,7 +256,7 @@ impl EntryBuilder {
 
     /// Adds `older`, which the incomplete version replaces if there is one.
     fn push(&mut self, context: &impl CommitContext, older: Item) {
-        let row = older.write.row.clone();
+        let row = older.write.row.clone().map(basalt_types::RowBytes::into_bytes);
         if let Some(mut newer) = self.incomplete.replace(older) {
             newer.origin.previous = Some(context.previous(&newer.write, row));
             self.log(context, newer);

@@ -108,12 +108,17 @@ impl ShardReplica {
             };
             for write in &prepared.writes {
                 let (kind, period) = (RecordKind::LateWrite, period.clone());
-                let (bucket, key, row) = (write.bucket, &write.key[..], write.row.as_deref());
-                append(write.table, VersionRecord { kind, period, bucket, key, row });
+                let (bucket, key) = (write.bucket, &write.key[..]);
+                let shared_row = write.row.as_ref().and_then(|row| row.parts().shared());
+                let row = write.row.as_ref().filter(|_| shared_row.is_none()).map(|row| &row[..]);
+                append(write.table, VersionRecord { kind, period, bucket, key, row, shared_row });
             }
             for table in &prepared.intents {
                 let (kind, period, bucket) = (RecordKind::Gap, period.clone(), BucketId::GLOBAL);
-                append(*table, VersionRecord { kind, period, bucket, key: &[], row: None });
+                append(
+                    *table,
+                    VersionRecord { kind, period, bucket, key: &[], row: None, shared_row: None },
+                );
             }
         }
     }

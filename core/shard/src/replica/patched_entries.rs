@@ -7,8 +7,8 @@ use basalt_base::LogIndex;
 use basalt_consensus::raft::{Entry, ProposeError};
 use basalt_runtime::Now;
 use basalt_storage::version::VersionRef;
-use basalt_types::RowWrite;
-use basalt_types::row::narrow::LARGE_VALUE_BYTES;
+use basalt_types::row::parts::LARGE_VALUE_BYTES;
+use basalt_types::{RowBytes, RowWrite};
 use bytes::Bytes;
 
 use super::ShardReplica;
@@ -23,6 +23,13 @@ const OMITTED_PER_LOGGED_BYTE: u64 = 16;
 pub(super) struct PatchedWrites {
     pub writes: Vec<RowWrite>,
     pub patches: Vec<RowPatch>,
+    /// The size of the omitted values that a replica must copy to apply the writes.
+    copied_bytes: usize,
+}
+
+/// Returns the size of the values that `patch` omits from `row`, other than shared ones.
+fn copied_bytes(patch: &RowPatch, row: &RowBytes) -> usize {
+    patch.omitted_bytes().saturating_sub(row.parts().shared().map_or(0, |row| row.values().len()))
 }
 
 impl ShardReplica {
@@ -36,23 +43,23 @@ impl ShardReplica {
     ) -> Result<LogIndex, ProposeError> {
         match self.patch(writes) {
             None => self.append(now, encode(writes)),
-            Some(patched) => self.append_patched(now, &encode(&patched.writes), &patched.patches),
+            Some(patched) => self.append_patched(now, &encode(&patched.writes), &patched),
         }
     }
 
-    /// Like [`ShardReplica::append`], for an encoded `entry` whose rows need `patches`.
+    /// Like [`ShardReplica::append`], for an encoded `entry` with the writes of `patched`.
     pub(super) fn append_patched(
         &mut self,
         now: Now,
         entry: &[u8],
-        patches: &[RowPatch],
+        patched: &PatchedWrites,
     ) -> Result<LogIndex, ProposeError> {
         basalt_runtime::sometimes!("shard: an entry omits unchanged values");
-        let omitted: usize = patches.iter().map(RowPatch::omitted_bytes).sum();
-        let patched = ShardEntry::encode_patched(entry, patches);
-        // Backpressure must count the whole rows, because each is a version in memory.
-        let index = self.append_with_size(now, patched, entry.len() + omitted)?;
-        self.omitted_bytes += omitted as u64;
+        let omitted: usize = patched.patches.iter().map(RowPatch::omitted_bytes).sum();
+        let encoded = ShardEntry::encode_patched(entry, &patched.patches);
+        // Backpressure must count the whole rows, because the memory of each version does.
+        let index = self.append_with_size(now, encoded, entry.len() + omitted)?;
+        self.omitted_bytes += patched.copied_bytes as u64;
         Ok(index)
     }
 
@@ -62,8 +69,7 @@ impl ShardReplica {
     pub(super) fn patch(&self, writes: &[RowWrite]) -> Option<PatchedWrites> {
         let is_eager = basalt_runtime::buggify!("shard: small values are omitted from the log");
         let bytes_min = if is_eager { 4 } else { LARGE_VALUE_BYTES };
-        let is_large = |row: &Bytes| row.len() > bytes_min;
-        let has_large_row = writes.iter().any(|write| write.row.as_ref().is_some_and(is_large));
+        let has_large_row = writes.iter().any(|write| write.row_len() > bytes_min);
         if has_large_row { self.omit_values(writes, bytes_min) } else { None }
     }
 
@@ -77,28 +83,36 @@ impl ShardReplica {
             return None;
         }
         let split = |(position, write): (usize, &RowWrite)| {
-            let row = write.row.as_deref().filter(|row| row.len() > bytes_min)?;
-            let base = self.store.versions(write.table, write.bucket, &write.key).next_back();
-            let base = base.filter(|base| !base.is_intent() && !self.store.is_cold(write.table))?;
+            let RowWrite { table, bucket, ref key, .. } = *write;
+            let row = write.row.as_ref().filter(|row| row.len() > bytes_min)?;
+            let newest = self.store.version_headers(table, bucket, key).next_back()?;
+            if newest.is_intent() || self.store.is_cold(table) {
+                return None;
+            }
+            let base = self.store.row_parts(table, bucket, key, |_| true)?;
             // The rows of a global table can also arrive as a copy, which a leader applies late.
             let stored = self.store.table_with_layout(write.table);
             let (_, layout) = stored.filter(|(table, _)| !table.is_global())?;
-            RowPatch::split(position, layout, base.row?, row, bytes_min)
+            let (patch, rest) = RowPatch::split(position, layout, base, row.parts(), bytes_min)?;
+            Some((copied_bytes(&patch, row), patch, rest))
         };
         let mut patched = None;
-        for (patch, rest) in writes.iter().enumerate().filter_map(split) {
-            let PatchedWrites { writes: logged, patches } = patched.get_or_insert_with(|| {
-                PatchedWrites { writes: writes.to_vec(), patches: Vec::new() }
+        for (copied, patch, rest) in writes.iter().enumerate().filter_map(split) {
+            let logged = patched.get_or_insert_with(|| PatchedWrites {
+                writes: writes.to_vec(),
+                patches: Vec::new(),
+                copied_bytes: 0,
             });
-            logged[patch.position].row = Some(rest);
-            patches.push(patch);
+            logged.writes[patch.position].row = Some(rest);
+            logged.patches.push(patch);
+            logged.copied_bytes += copied;
         }
         patched
     }
 
-    /// Decodes the command `entry` with whole rows, and returns it with the size of the values that
-    /// the log omits. The store must have applied all earlier entries, and may have applied later
-    /// ones speculatively.
+    /// Decodes the command `entry` with whole rows, and returns it with the size of the omitted
+    /// values that were copied. The store must have applied all earlier entries, and may have
+    /// applied later ones speculatively.
     pub(super) fn decode_whole(&self, entry: &Entry) -> (ShardEntry, usize) {
         let index = entry.index;
         let (mut whole, patches) = match ShardEntry::decode(entry.data.clone()) {
@@ -107,20 +121,23 @@ impl ShardReplica {
             Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
         let writes = whole.patchable_writes().expect("a patched entry has writes");
-        let is_base = |version: &VersionRef<'_>| !version.is_intent() && version.log_index < index;
+        let is_base = |version: VersionRef<'_>| !version.is_intent() && version.log_index < index;
+        let mut copied = 0;
         for patch in &patches {
             let write = &mut writes[patch.position];
             // The store ignores the writes to a table that it does not have.
             if self.store.table(write.table).is_none() {
                 continue;
             }
-            let base = self.store.versions(write.table, write.bucket, &write.key).rfind(is_base);
-            let rows = base.and_then(|base| base.row).zip(write.row.as_deref());
-            let row = rows.and_then(|(base, rest)| patch.restore(base, rest));
-            assert!(row.is_some(), "the row that log entry {index} updates is missing or differs");
-            write.row = row;
+            let base = self.store.row_parts(write.table, write.bucket, &write.key, is_base);
+            let rows = base.zip(write.row.as_deref());
+            let Some(row) = rows.and_then(|(base, rest)| patch.restore(base, rest)) else {
+                panic!("the row that log entry {index} updates is missing or differs");
+            };
+            copied += copied_bytes(patch, &row);
+            write.row = Some(row);
         }
-        (whole, patches.iter().map(RowPatch::omitted_bytes).sum())
+        (whole, copied)
     }
 
     /// Returns the number of logged bytes that take as long to replay as the values that entries

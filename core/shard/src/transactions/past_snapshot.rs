@@ -13,8 +13,8 @@ use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
 use basalt_cluster::history::unreadable;
 use basalt_storage::AsOf;
 use basalt_storage::version_log::{LogPosition, RecordKind, VersionRecord};
-use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
+use basalt_types::{RowBytes, RowWrite};
 use bytes::Bytes;
 
 use super::snapshot_patch::SnapshotPatch;
@@ -55,7 +55,7 @@ impl OpenTransaction {
                 is_done = true;
                 break;
             };
-            let VersionRecord { kind, period, bucket, key, row } = record;
+            let VersionRecord { kind, period, bucket, key, row, shared_row } = record;
             let writes = match kind {
                 _ if !period.contains(&at) => continue,
                 RecordKind::Gap => {
@@ -67,8 +67,10 @@ impl OpenTransaction {
                 RecordKind::Superseded => &mut superseded,
                 RecordKind::LateWrite => &mut late,
             };
-            bytes += key.len() + row.map_or(0, <[u8]>::len);
-            let (key, row) = (Bytes::copy_from_slice(key), row.map(Bytes::copy_from_slice));
+            let shared_row = shared_row.cloned().map(RowBytes::from);
+            let row = row.map(RowBytes::copy_from_slice).or(shared_row);
+            bytes += key.len() + row.as_ref().map_or(0, RowBytes::len);
+            let key = Bytes::copy_from_slice(key);
             writes.push(RowWrite { table: table.id, bucket, key, row });
             if superseded.len() + late.len() >= TURN_ROWS || bytes >= TURN_BYTES {
                 break;

@@ -199,8 +199,10 @@ impl Transactions {
         self.locks.all_held().take(COMPARED_MAX).find_map(|(holder, (table, bucket, key))| {
             let writes = self.writes_of(holder).filter(|_| reads.has_read(*table))?;
             let row = writes.get(*table, *bucket, key.as_slice(), Timestamp::MAX)?.row;
-            let (key, row) =
-                (Bytes::copy_from_slice(key.as_slice()), row.map(Bytes::copy_from_slice));
+            let (key, row) = (
+                Bytes::copy_from_slice(key.as_slice()),
+                row.map(basalt_types::RowBytes::copy_from_slice),
+            );
             let write = RowWrite { table: *table, bucket: *bucket, key, row };
             let is_changed = reads.conflicts_with(&shard.store, &write, Timestamp::MAX);
             Some(holder).filter(|holder| is_changed && can_wait_for(holder))

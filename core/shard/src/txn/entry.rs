@@ -198,7 +198,7 @@ fn write_header(tag: u8, capacity: usize) -> Writer {
 
 /// Returns the buffer size in bytes to reserve for encoding `writes`.
 fn encoded_capacity(writes: &[RowWrite]) -> usize {
-    writes.iter().map(|x| x.key.len() + x.row.as_ref().map_or(0, Bytes::len) + 16).sum()
+    writes.iter().map(|x| x.key.len() + x.row_len() + 16).sum()
 }
 
 /// Returns the entry in `w`, which ends with `history`.
@@ -772,7 +772,7 @@ mod tests {
                     table: TableId(16_384),
                     bucket: BucketId(3_000),
                     key: Bytes::from_static(b"k"),
-                    row: Some(Bytes::from_static(b"row")),
+                    row: Some(Bytes::from_static(b"row").into()),
                 },
                 RowWrite {
                     table: TableId(16_384),

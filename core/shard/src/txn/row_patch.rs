@@ -11,9 +11,8 @@
 
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_types::RowRef;
-use basalt_types::row::RowLayout;
-use bytes::Bytes;
+use basalt_types::row::parts::RowComposer;
+use basalt_types::{RowBytes, RowLayout, RowParts};
 
 /// The values that one logged row omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,30 +41,33 @@ impl RowPatch {
     pub fn split(
         position: usize,
         layout: &RowLayout,
-        base: &[u8],
-        row: &[u8],
+        base: RowParts<'_>,
+        row: RowParts<'_>,
         bytes_min: usize,
-    ) -> Option<(RowPatch, Bytes)> {
-        let (old, new) = (RowRef::new(layout, base).ok()?, RowRef::new(layout, row).ok()?);
-        let (mut values, mut rest, mut end) = (Vec::new(), Vec::new(), 0);
-        for column in 0..layout.len() {
-            let Ok(Some(value)) = new.raw(column) else { continue };
-            let Ok(Some(previous)) = old.raw(column) else { continue };
-            if value.len() < bytes_min || value != previous {
-                continue;
+    ) -> Option<(RowPatch, RowBytes)> {
+        // Shared values are known to be equal, and are omitted as a whole.
+        let shared = row.shared().zip(base.shared()).filter(|(new, old)| new.shares_with(old));
+        let mut omitted =
+            Vec::from_iter(shared.map(|(new, old)| (new.shared_range(), old.shared_range())));
+        for (new, old) in row.column_ranges(layout)?.into_iter().zip(base.column_ranges(layout)?) {
+            let is_candidate = new.len() >= bytes_min && (shared.is_none() || !row.is_shared(&new));
+            if is_candidate && row.get(new.clone()) == base.get(old.clone()) {
+                omitted.push((new, old));
             }
-            // The value of a column that was added after a row was written is not in that row.
-            let start = offset_in(row, value).filter(|start| *start >= end);
-            let Some((start, base_offset)) = start.zip(offset_in(base, previous)) else { continue };
-            rest.extend_from_slice(&row[end..start]);
-            values.push(OmittedValue { offset: rest.len(), base_offset, bytes: value.len() });
-            end = start + value.len();
         }
-        if values.is_empty() {
+        if omitted.is_empty() {
             return None;
         }
-        rest.extend_from_slice(&row[end..]);
-        Some((RowPatch { position, base_bytes: base.len(), values }, rest.into()))
+        omitted.sort_by_key(|(new, _)| new.start);
+        let (mut values, mut rest, mut end) = (Vec::new(), Vec::new(), 0);
+        for (new, old) in omitted {
+            rest.extend_from_slice(row.get(end..new.start)?);
+            let (offset, base_offset) = (rest.len(), old.start);
+            values.push(OmittedValue { offset, base_offset, bytes: new.len() });
+            end = new.end;
+        }
+        rest.extend_from_slice(row.get(end..row.size())?);
+        Some((RowPatch { position, base_bytes: base.size(), values }, rest.into()))
     }
 
     /// Returns the total size of the omitted values.
@@ -75,24 +77,19 @@ impl RowPatch {
 
     /// Returns the whole row, given the `rest` that was logged. Returns `None` if the patch does
     /// not fit `base` or `rest`.
-    pub fn restore(&self, base: &[u8], rest: &[u8]) -> Option<Bytes> {
-        if base.len() != self.base_bytes {
+    pub fn restore(&self, base: RowParts<'_>, rest: &[u8]) -> Option<RowBytes> {
+        if base.size() != self.base_bytes {
             return None;
         }
-        let (mut row, mut end) = (Vec::with_capacity(rest.len() + self.omitted_bytes()), 0);
+        let (mut row, mut end) = (RowComposer::new(base), 0);
         for &OmittedValue { offset, base_offset, bytes } in &self.values {
-            row.extend_from_slice(rest.get(end..offset)?);
-            row.extend_from_slice(base.get(base_offset..)?.get(..bytes)?);
+            row.push(rest.get(end..offset)?);
+            row.push_from_base(base_offset..base_offset.checked_add(bytes)?)?;
             end = offset;
         }
-        row.extend_from_slice(&rest[end..]);
-        Some(row.into())
+        row.push(&rest[end..]);
+        Some(row.finish())
     }
-}
-
-/// Returns the offset of `value` in `row`, or `None` if it is stored elsewhere.
-fn offset_in(row: &[u8], value: &[u8]) -> Option<usize> {
-    row.element_offset(value.first()?)
 }
 
 impl Wire for RowPatch {

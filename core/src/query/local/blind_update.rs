@@ -93,7 +93,7 @@ pub fn revealed_by(attempt: &StatementAttempt<'_>, writes: &[RowWrite]) -> Revea
 
 /// Returns whether the row of `write` exists in the committed state and in every later one.
 fn exists_throughout(shard: &ShardReplica, write: &RowWrite) -> bool {
-    let versions = shard.store.versions(write.table, write.bucket, &write.key).rev();
+    let versions = shard.store.version_headers(write.table, write.bucket, &write.key).rev();
     let mut rows = versions.take(VERSIONS_MAX).take_while(|version| version.row.is_some());
     rows.any(|version| version.log_index <= shard.group.committed())
 }

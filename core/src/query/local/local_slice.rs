@@ -195,6 +195,15 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         self.read(|reader| reader.get_with(table, bucket, key, copy))
     }
 
+    fn get_again(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<basalt_types::RowBytes>> {
+        self.read(|reader| reader.get_again(table, bucket, key))
+    }
+
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         self.read(|reader| reader.has_row(table, bucket, key))
     }

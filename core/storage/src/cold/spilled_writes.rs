@@ -474,7 +474,12 @@ impl SpilledRows {
                 unversioned.clone_into(&mut self.last);
                 let (bucket, key) = decode_key(unversioned);
                 bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
-                let write = RowWrite { table: self.table, bucket, key: key.into(), row };
+                let write = RowWrite {
+                    table: self.table,
+                    bucket,
+                    key: key.into(),
+                    row: row.map(Into::into),
+                };
                 versions.push(SpilledVersion { write, position, is_newest });
             }
             self.cursor.step();

@@ -216,6 +216,6 @@ pub(super) fn read_row(r: &mut Reader) -> CodecResult<(AsOf, RowWrite)> {
     let bucket = BucketId(r.varint_as()?);
     let key = r.bytes()?;
     let as_of = AsOf { ts: Timestamp(r.varint()?), log_index: LogIndex(r.varint()?) };
-    let row = Some(r.bytes()?);
+    let row = Some(r.bytes()?.into());
     Ok((as_of, RowWrite { table, bucket, key, row }))
 }

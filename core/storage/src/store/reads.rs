@@ -2,8 +2,8 @@
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_runtime::WorkKind;
-use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
+use basalt_types::{RowParts, RowWrite, SharedRow};
 
 use super::{Store, WrittenKey};
 use crate::btree::LOOKUPS_MAX;
@@ -88,9 +88,8 @@ impl Store {
     /// can be an intent of a large transaction that has committed but is not resolved yet.
     #[inline]
     pub fn last_commit(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<AsOf> {
-        let chain = self.chain(table, bucket, key)?;
-        let (_, commit) = chain.as_of(AsOf::ts(Timestamp::MAX), self.commit_of_intents())?;
-        Some(commit)
+        let commit = self.commit_of_intents();
+        self.chain(table, bucket, key)?.headers().rev().find_map(|of| of.commit_position(commit))
     }
 
     /// Returns all versions of a key, oldest first.
@@ -101,6 +100,47 @@ impl Store {
         key: &[u8],
     ) -> impl DoubleEndedIterator<Item = VersionRef<'_>> + use<'_> {
         self.chain(table, bucket, key).into_iter().flat_map(VersionChain::versions)
+    }
+
+    /// Like [`Store::versions`], but the rows only tell whether they exist, and are never copied.
+    pub fn version_headers(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> impl DoubleEndedIterator<Item = VersionRef<'_>> + use<'_> {
+        self.chain(table, bucket, key).into_iter().flat_map(VersionChain::headers)
+    }
+
+    /// Returns the row of the newest version of a key whose [header](Store::version_headers) is
+    /// `wanted`, without copying a shared row. Returns `None` for a tombstone too.
+    pub fn row_parts(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        wanted: impl Fn(VersionRef<'_>) -> bool,
+    ) -> Option<RowParts<'_>> {
+        let tree = self.tables.get(&table)?.bucket(bucket)?;
+        match tree.shared_row(key, &wanted) {
+            Some(row) => Some(RowParts::Shared(row)),
+            None => tree.get(key)?.headers().rfind(|of| wanted(*of))?.row.map(RowParts::Whole),
+        }
+    }
+
+    /// Returns the row that [`Store::get`] finds in memory, if it is shared.
+    pub fn get_shared(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        at: Timestamp,
+    ) -> Option<&SharedRow> {
+        let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
+        let is_visible = |version: VersionRef<'_>| {
+            version.commit_position(commit).is_some_and(|written| at.includes(written))
+        };
+        self.row_parts(table, bucket, key, is_visible)?.shared()
     }
 
     /// Returns the keys written after `at`, once per write. Large transactions that wrote to no
@@ -201,7 +241,7 @@ impl Store {
             table,
             bucket,
             key: arena.concat(key.parts()),
-            row: chain.newest.row.map(|row| arena.copy(row)),
+            row: chain.newest.row.map(|row| arena.copy(row).into()),
         })
     }
 

@@ -6,7 +6,7 @@
 //! [merged](crate::btree::PackedTree::change_run) into its tree in one pass.
 
 use basalt_runtime::WorkKind;
-use basalt_types::RowWrite;
+use basalt_types::{RowBytes, RowWrite};
 
 use super::Store;
 use crate::table::Table;
@@ -17,9 +17,9 @@ impl Table {
     /// for each whether its key will need garbage collection.
     pub(crate) fn put_writes(&mut self, written: AsOf, run: &[RowWrite]) -> Vec<bool> {
         let AsOf { ts, log_index } = written;
-        if let [write] = run {
-            let version = VersionRef { ts, log_index, row: write.row.as_deref() };
-            return vec![self.put(write.bucket, &write.key, version)];
+        let is_shared = |write: &RowWrite| matches!(write.row, Some(RowBytes::Shared(_)));
+        if run.len() == 1 || run.iter().any(is_shared) {
+            return run.iter().map(|write| self.put_write(written, write)).collect();
         }
         let rows = run
             .iter()

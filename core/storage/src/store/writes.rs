@@ -3,7 +3,6 @@
 use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
 use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
-use bytes::Bytes;
 
 use super::{Store, WrittenKey, pop_above, sorted_runs};
 use crate::table::Table;
@@ -66,9 +65,8 @@ impl Store {
         let &RowWrite { table: id, bucket, .. } = write;
         assert!(!self.has_intents_in(id), "entry {log_index} writes to {id}, which has intents");
         let put = |table: &mut Table| {
-            let version = VersionRef { ts, log_index, row: write.row.as_deref() };
             table.buffer_replaced_row(bucket, &write.key);
-            (table.put(bucket, &write.key, version), table.indexes().len())
+            (table.put_write(AsOf { ts, log_index }, write), table.indexes().len())
         };
         let Some((collect, indexes)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
@@ -79,7 +77,7 @@ impl Store {
     #[inline(always)]
     pub(super) fn queue_written(&mut self, written: AsOf, write: &RowWrite, needs_gc: bool) {
         let (AsOf { ts, log_index }, id, bucket) = (written, write.table, write.bucket);
-        self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
+        self.changes.record(id, bucket, &write.key, || write.row_len());
         let written_key = WrittenKey { needs_gc, ..WrittenKey::new(log_index, ts, write) };
         // An insert creates no garbage, but an open transaction may need it for read validation.
         if needs_gc || self.tracks_write_history() {

@@ -2,27 +2,40 @@
 
 use basalt_base::{BucketId, SqlResult};
 use basalt_plan::physical::TableScan;
-use basalt_types::RowRef;
-use basalt_types::row::narrow::LARGE_VALUE_BYTES;
+use basalt_types::RowParts;
+use basalt_types::row::parts::LARGE_VALUE_BYTES;
 use bytes::Bytes;
 
 use crate::ExecContext;
+use crate::carried_values::CarriedValues;
 use crate::vectorized::{RowCopies, ScannedRows};
 
 /// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
-/// if it has none.
+/// if it has none. The scan of a statement's target abbreviates its `carried` values instead.
 #[inline]
-fn narrow_row(plan: &TableScan, row: &[u8]) -> Option<Vec<u8>> {
+fn narrow_row(
+    plan: &TableScan,
+    carried: Option<&CarriedValues<'_>>,
+    row: &[u8],
+) -> Option<Vec<u8>> {
     if row.len() <= LARGE_VALUE_BYTES {
         return None;
     }
+    if let Some(abbreviated) = carried.and_then(|carried| carried.abbreviate(row)) {
+        return Some(abbreviated);
+    }
     let used = plan.columns_used();
-    RowRef::new(&plan.layout, row).ok()?.without_unused_values(|column| used.contains(column))
+    let kept = |column, value: &[u8]| if used.contains(column) { value.len() } else { 0 };
+    RowParts::Whole(row).shortened(&plan.layout, |column| used.contains(column), kept)
 }
 
 /// Returns [narrowed](narrow_row) copies of `rows`, or `None` if that would not halve their size.
-pub(super) fn narrow_rows<'s>(plan: &TableScan, rows: &[&[u8]]) -> Option<ScannedRows<'s>> {
-    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, row)).collect();
+pub(super) fn narrow_rows<'s>(
+    plan: &TableScan,
+    carried: Option<&CarriedValues<'_>>,
+    rows: &[&[u8]],
+) -> Option<ScannedRows<'s>> {
+    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, carried, row)).collect();
     let copies = narrowed.iter().zip(rows).map(|(copy, row)| copy.as_deref().unwrap_or(row));
     let whole_bytes: usize = rows.iter().map(|row| row.len()).sum();
     let is_worthwhile = 2 * copies.clone().map(<[u8]>::len).sum::<usize>() <= whole_bytes;
@@ -34,11 +47,13 @@ pub(super) fn narrow_rows<'s>(plan: &TableScan, rows: &[&[u8]]) -> Option<Scanne
 #[inline]
 pub fn get_used_columns(
     plan: &TableScan,
+    carried: Option<&CarriedValues<'_>>,
     bucket: BucketId,
     key: &[u8],
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Bytes>> {
-    let copy =
-        |row: &[u8]| narrow_row(plan, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from);
+    let copy = |row: &[u8]| {
+        narrow_row(plan, carried, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from)
+    };
     context.reader.get_with(&plan.table, bucket, key, &copy)
 }

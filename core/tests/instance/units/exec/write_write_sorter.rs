@@ -42,7 +42,7 @@ proptest! {
         }
         assert!(found.is_sorted_by(|a, b| a.place() <= b.place()));
         for list in [&mut found, &mut writes] {
-            list.sort_by(|a, b| (a.place(), &a.row).cmp(&(b.place(), &b.row)));
+            list.sort_by(|a, b| (a.place(), a.row.as_deref()).cmp(&(b.place(), b.row.as_deref())));
         }
         assert_eq!(found, writes);
     }
