@@ -170,7 +170,10 @@ fn inline_similar_substring(expr: &mut Expr) {
 /// Reduces nested [`Expr::Collate`] nodes to at most one, which is implicit. The difference matters
 /// only during type checking, and would keep indexes from matching.
 fn simplify_collation(expr: &mut Expr) {
-    if let Expr::Collate { input, ty, .. } = expr {
+    // A document has a collation only from this node.
+    if let Expr::Collate { input, ty, .. } = expr
+        && !ty.is_document()
+    {
         let collation = ty.collation();
         *expr = std::mem::replace(&mut **input, Expr::bool(true)).with_collation(collation);
     }

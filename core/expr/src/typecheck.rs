@@ -744,12 +744,14 @@ impl ExprBuilder {
 
     pub fn greatest(&mut self, mut args: Vec<Expr>) -> SqlResult<Expr> {
         let ty = self.unify_ordered("GREATEST", &mut args)?;
-        Ok(Expr::Greatest { args, ty })
+        let extreme = Expr::Greatest { args, ty: self.document_order(ty) };
+        Ok(extreme.with_collation(ty.collation()))
     }
 
     pub fn least(&mut self, mut args: Vec<Expr>) -> SqlResult<Expr> {
         let ty = self.unify_ordered("LEAST", &mut args)?;
-        Ok(Expr::Least { args, ty })
+        let extreme = Expr::Least { args, ty: self.document_order(ty) };
+        Ok(extreme.with_collation(ty.collation()))
     }
 
     fn unify_ordered(&mut self, construct: &str, args: &mut [Expr]) -> SqlResult<SqlType> {

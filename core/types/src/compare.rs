@@ -16,6 +16,7 @@ use basalt_search::{lowercase, query};
 
 use super::datetime::{self, DAY_MICROS};
 use super::{Array, Datum, Record, SqlType, range};
+use crate::collation::CollatedType;
 use crate::memcomparable::{self, KeyOrder};
 
 /// Compares two values. `ty` is the type of either operand and selects the ordering for types that
@@ -37,8 +38,11 @@ fn compare_others(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
         (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Bpchar => {
             trim_padding(a).as_bytes().cmp(trim_padding(b).as_bytes())
         }
-        (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Jsonb && a != b => compare_jsonb(a, b),
+        (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Jsonb && a != b => {
+            compare_jsonb(a, b, None)
+        }
         (Datum::Text(a), Datum::Text(b)) => match ty {
+            SqlType::Collated(ty) if ty.base() == SqlType::Jsonb => compare_jsonb(a, b, Some(ty)),
             SqlType::Collated(ty) => ty.compare(a, b),
             SqlType::Citext => lowercase(a).cmp(&lowercase(b)),
             _ => a.as_bytes().cmp(b.as_bytes()),
@@ -121,10 +125,10 @@ fn compare_date_timestamp(days: i32, micros: i64) -> Ordering {
     }
 }
 
-fn compare_jsonb(a: &str, b: &str) -> Ordering {
+fn compare_jsonb(a: &str, b: &str, collated: Option<CollatedType>) -> Ordering {
     let key = |text| {
         let mut key = Vec::new();
-        memcomparable::json::encode(text, &mut key).map(|()| key)
+        memcomparable::json::encode(text, collated, &mut key).map(|()| key)
     };
     match (key(a), key(b)) {
         (Ok(a), Ok(b)) => a.cmp(&b),

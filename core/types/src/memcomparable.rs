@@ -264,7 +264,10 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (_, Datum::Bytea(v)) if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
             encode_bytes(v, out);
         }
-        (SqlType::Jsonb, Datum::Text(v)) => json::encode(v, out)?,
+        (SqlType::Jsonb, Datum::Text(v)) => json::encode(v, None, out)?,
+        (SqlType::Collated(ty), Datum::Text(v)) if ty.base() == SqlType::Jsonb => {
+            json::encode(v, Some(ty), out)?
+        }
         (SqlType::Collated(ty), Datum::Text(text)) => {
             if ty.collation().is_icu() {
                 encode_sort_key(ty, text, out);
@@ -473,7 +476,7 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
         ty if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
             Datum::Bytea(input.bytes()?.into())
         }
-        SqlType::Jsonb => json::decode(input)?,
+        SqlType::Jsonb => json::decode(input, false)?,
         SqlType::Json
         | SqlType::JsonArray
         | SqlType::Jsonpath
@@ -512,6 +515,9 @@ fn decode_collated(ty: CollatedType, input: &mut KeyReader) -> SqlResult<Datum> 
         return Err(SqlError::internal(
             "a key with a nondeterministic collation cannot be decoded",
         ));
+    }
+    if ty.base() == SqlType::Jsonb {
+        return json::decode(input, true);
     }
     if ty.collation().is_icu() {
         input.skip_bytes()?;

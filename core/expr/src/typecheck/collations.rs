@@ -147,6 +147,22 @@ impl ExprBuilder {
         relabeled(expr, order)
     }
 
+    /// Returns `operand` of a comparison or a sort, so that the strings in it sort as the database
+    /// does if it is a [document](SqlType::is_document).
+    pub fn with_document_order(&self, operand: Expr) -> Expr {
+        let ty = self.document_order(operand.ty());
+        if ty == operand.ty() {
+            return operand;
+        }
+        Expr::Collate { input: Box::new(operand), ty, explicit: false }
+    }
+
+    /// Returns the type by which the values of `ty` sort, which differs only for a document.
+    pub(super) fn document_order(&self, ty: SqlType) -> SqlType {
+        let default = ty.is_document().then(|| self.locale.collation()).flatten();
+        default.map_or(ty, |collation| ty.ordered_by(collation))
+    }
+
     /// Returns the collation that orders `operands`, none of which has a declared one. Returns
     /// `None` if their bytes do.
     pub(super) fn default_order<'e>(
@@ -264,6 +280,16 @@ impl ExprBuilder {
             _ => return,
         };
         let operands = expr.children();
+        if !is_equality && operands.iter().all(|operand| operand.ty().is_document()) {
+            // An index has the order of bytes, which is the same for a constant without strings.
+            let has_no_strings = |operand: &&Expr| matches!(operand, Expr::Constant { value: basalt_types::Datum::Text(text), .. } if !text.contains('"'));
+            if !operands.iter().any(has_no_strings) {
+                for operand in expr.children_mut() {
+                    *operand = self.with_document_order(super::take(operand));
+                }
+            }
+            return;
+        }
         // The collation does not change the result of a test for equality, but keys and partitions
         // match only operands that have theirs. An indexed expression has the default one.
         let is_computed = |of: &&Expr| of.column_position().is_none() && of.reads_columns();

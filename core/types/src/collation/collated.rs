@@ -13,7 +13,7 @@ use icu_collator::CollatorBorrowed;
 
 use super::icu::{self, LOCALES};
 use super::libc::{LibcName, parse_libc_name};
-use super::prefix;
+use super::{han, prefix};
 use crate::compare::trim_padding;
 use crate::sql_type::{SqlType, TypeInfo};
 
@@ -178,6 +178,17 @@ struct InternedCollation {
     /// `None` if the collation compares bytes.
     collator: Option<CollatorBorrowed<'static>>,
     is_turkic: bool,
+    /// Whether Chinese characters have the [order of ICU](han). Other collations than the default
+    /// have stored keys that order them by code point, as the C library does.
+    has_root_han: bool,
+}
+
+impl InternedCollation {
+    /// Returns the string that `collator` must get for `text`.
+    #[inline]
+    fn prepare<'t>(&self, text: &'t str) -> Cow<'t, str> {
+        if self.has_root_han { han::in_root_order(text) } else { text.into() }
+    }
 }
 
 /// The types that can have a collation.
@@ -208,7 +219,9 @@ impl Collation {
         }
         let collator = def.icu_locale().and_then(|id| icu::collator(&id).ok());
         let is_turkic = icu::is_turkic(&def.locale);
-        let interned = InternedCollation { def: def.clone(), collator, is_turkic };
+        let has_root_han =
+            def.oid == DEFAULT_OID && def.has_icu_provider() && !icu::tailors_han(&def.locale);
+        let interned = InternedCollation { def: def.clone(), collator, is_turkic, has_root_han };
         let collation = Collation(Box::leak(Box::new(interned)));
         INTERNED.with_borrow_mut(|all| all.insert(def, collation));
         collation
@@ -268,7 +281,7 @@ impl Collation {
     /// Returns the bytes with which the sort key of every string starts that starts with `prefix`,
     /// or `None` if the collation compares bytes.
     pub(crate) fn sort_key_prefix(self, prefix: &str) -> Option<Vec<u8>> {
-        Some(prefix::sort_key_prefix(self.0.collator.as_ref()?, prefix))
+        Some(prefix::sort_key_prefix(self.0.collator.as_ref()?, &self.0.prepare(prefix)))
     }
 
     /// Returns the OID, and the definition if the OID alone does not determine it.
@@ -305,7 +318,7 @@ impl CollatedType {
     }
 
     pub(crate) fn element(self) -> Option<SqlType> {
-        Some(self.base().element()?.with_collation(Some(self.collation())))
+        Some(self.base().element()?.ordered_by(self.collation()))
     }
 
     /// Returns the part of a string that takes part in comparisons.
@@ -321,10 +334,12 @@ impl CollatedType {
     pub(crate) fn compare(self, a: &str, b: &str) -> Ordering {
         let (a, b, collation) = (self.significant(a), self.significant(b), self.collation().0);
         match &collation.collator {
-            Some(collator) if a != b => match collator.compare(&a, &b) {
-                Ordering::Equal if collation.def.is_deterministic => a.cmp(&b),
-                order => order,
-            },
+            Some(collator) if a != b => {
+                match collator.compare(&collation.prepare(&a), &collation.prepare(&b)) {
+                    Ordering::Equal if collation.def.is_deterministic => a.cmp(&b),
+                    order => order,
+                }
+            }
             _ => a.cmp(&b),
         }
     }
@@ -332,7 +347,8 @@ impl CollatedType {
     /// Appends the ICU sort key of a string to `key`, unless the collation compares bytes.
     pub(crate) fn write_sort_key(self, text: &str, key: &mut Vec<u8>) {
         if let Some(collator) = &self.collation().0.collator {
-            let Ok(()) = collator.write_sort_key_to(&self.significant(text), key);
+            let text = self.significant(text);
+            let Ok(()) = collator.write_sort_key_to(&self.collation().0.prepare(&text), key);
         }
     }
 
@@ -392,7 +408,26 @@ impl SqlType {
             SqlType::Citext | SqlType::CitextArray => collation.is_default(),
             _ => base.is_collatable(),
         };
-        let Some(collation) = collation.filter(applies) else { return base };
+        collation.filter(applies).map_or(base, |collation| base.interned_with(collation))
+    }
+
+    /// Returns whether this is `jsonb` or an array of it, whose strings sort by the default
+    /// collation.
+    pub fn is_document(self) -> bool {
+        matches!(self.uncollated(), SqlType::Jsonb | SqlType::JsonbArray)
+    }
+
+    /// Like [`SqlType::with_collation`], but also applies to [documents](SqlType::is_document).
+    /// Those have a collation only as operands of a comparison or a sort, and never as results.
+    pub fn ordered_by(self, collation: Collation) -> SqlType {
+        if self.is_document() && collation.is_icu() {
+            return self.uncollated().interned_with(collation);
+        }
+        self.with_collation(Some(collation))
+    }
+
+    fn interned_with(self, collation: Collation) -> SqlType {
+        let base = self;
         let key = (std::ptr::from_ref(collation.0).addr(), base);
         SqlType::Collated(INTERNED_TYPES.with_borrow_mut(|all| {
             *all.entry(key).or_insert_with(|| {
@@ -469,7 +504,7 @@ impl Wire for CollatedType {
         if !matches!(def.icu_version.as_deref(), None | Some(ICU_VERSION | LIBC_VERSION)) {
             return r.invalid("collation has another version of the ICU rules");
         }
-        match base.map(|base| base.with_collation(Some(Collation::intern(def)))) {
+        match base.map(|base| base.ordered_by(Collation::intern(def))) {
             Some(SqlType::Collated(ty)) => Ok(ty),
             _ => r.invalid("type cannot have this collation"),
         }

@@ -59,6 +59,11 @@ pub(super) fn is_turkic(locale: &str) -> bool {
     matches!(language_tag(locale).split('-').next(), Some("tr" | "az"))
 }
 
+/// Returns whether the language of a locale has its own order of Chinese characters.
+pub(super) fn tailors_han(locale: &str) -> bool {
+    matches!(language_tag(locale).split('-').next(), Some("zh" | "yue" | "ja" | "ko"))
+}
+
 /// Creates the collator for a locale ID. A language without rules of its own gets the root rules.
 ///
 /// Errors: 22023 for an invalid ID, 0A000 for a setting that ICU4X does not offer.

@@ -19,6 +19,7 @@
 //! indexes, so a release of ICU4X that changes them is a change of the storage format.
 
 mod collated;
+mod han;
 mod icu;
 mod libc;
 mod locale;

@@ -11,12 +11,13 @@
 //! | object | `06`, the 4-byte member count, then each key and value |
 //!
 //! Because the count comes first, a longer array sorts after a shorter one regardless of its
-//! elements.
+//! elements. Under a collation, each string and key follows its sort key.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_fiber::garbage::List;
 
 use super::{KeyReader, corrupt, decode_numeric, encode_bytes, encode_numeric};
+use crate::collation::CollatedType;
 use crate::json::{self, Json};
 use crate::{Datum, Numeric, binary_format};
 
@@ -30,17 +31,28 @@ const OBJECT: u8 = 6;
 
 /// Appends an encoding of the `jsonb` value `text` whose byte order matches the sort order of
 /// `jsonb`.
-pub(crate) fn encode(text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
+pub(crate) fn encode(
+    text: &str,
+    collated: Option<CollatedType>,
+    out: &mut Vec<u8>,
+) -> SqlResult<()> {
     match json::parse_canonical(text)? {
         Json::Array(elements) if elements.is_empty() => {
             out.push(EMPTY_ARRAY);
             Ok(())
         }
-        value => encode_value(&value, out),
+        value => encode_value(&value, collated, out),
     }
 }
 
-fn encode_value(value: &Json, out: &mut Vec<u8>) -> SqlResult<()> {
+fn encode_string(text: &str, collated: Option<CollatedType>, out: &mut Vec<u8>) {
+    if let Some(ty) = collated {
+        super::encode_sort_key(ty, text, out);
+    }
+    encode_bytes(text.as_bytes(), out);
+}
+
+fn encode_value(value: &Json, collated: Option<CollatedType>, out: &mut Vec<u8>) -> SqlResult<()> {
     match value {
         Json::Null => out.push(NULL),
         Json::Bool(value) => out.extend([BOOL, u8::from(*value)]),
@@ -50,21 +62,21 @@ fn encode_value(value: &Json, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         Json::String(text) => {
             out.push(STRING);
-            encode_bytes(text.as_bytes(), out);
+            encode_string(text, collated, out);
         }
         Json::Array(elements) => {
             out.push(ARRAY);
             out.extend(count(elements.len())?);
             for element in elements {
-                encode_value(element, out)?;
+                encode_value(element, collated, out)?;
             }
         }
         Json::Object(fields) => {
             out.push(OBJECT);
             out.extend(count(fields.len())?);
             for (key, value) in fields {
-                encode_bytes(key.as_bytes(), out);
-                encode_value(value, out)?;
+                encode_string(key, collated, out);
+                encode_value(value, collated, out)?;
             }
         }
     }
@@ -78,19 +90,27 @@ fn count(parts: usize) -> SqlResult<[u8; 4]> {
     }
 }
 
-pub(super) fn decode(input: &mut KeyReader) -> SqlResult<Datum> {
+pub(super) fn decode(input: &mut KeyReader, is_collated: bool) -> SqlResult<Datum> {
     let value = match input.byte()? {
         EMPTY_ARRAY => Json::Array(List::default()),
-        tag => decode_value(tag, 0, input)?,
+        tag => decode_value(tag, 0, input, is_collated)?,
     };
     Ok(Datum::text(value.to_string()))
 }
 
-fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json> {
+fn decode_value(
+    tag: u8,
+    depth: usize,
+    input: &mut KeyReader,
+    is_collated: bool,
+) -> SqlResult<Json> {
     if depth > json::JSON_DEPTH_MAX {
         return Err(corrupt("JSON value in key is nested too deeply"));
     }
     let text = |input: &mut KeyReader| {
+        if is_collated {
+            input.skip_bytes()?;
+        }
         let bytes = input.bytes()?;
         binary_format::decode_text(&bytes).map(str::to_owned)
     };
@@ -106,7 +126,7 @@ fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json>
             let mut elements = List::default();
             for _ in 0..u32::from_be_bytes(input.take()?) {
                 let tag = input.byte()?;
-                elements.push(decode_value(tag, depth + 1, input)?);
+                elements.push(decode_value(tag, depth + 1, input, is_collated)?);
             }
             Json::Array(elements)
         }
@@ -115,7 +135,7 @@ fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json>
             for _ in 0..u32::from_be_bytes(input.take()?) {
                 let key = text(input)?;
                 let tag = input.byte()?;
-                fields.push((key, decode_value(tag, depth + 1, input)?));
+                fields.push((key, decode_value(tag, depth + 1, input, is_collated)?));
             }
             Json::Object(fields)
         }

@@ -579,9 +579,11 @@ impl Binder<'_> {
                 if arguments.distinct
                     && arguments.order.is_empty()
                     && name.name.ends_with("_agg")
-                    && types == [SqlType::Hstore] =>
+                    && (types == [SqlType::Hstore]
+                        || types == [SqlType::Jsonb]
+                            && self.exprs.locale.collation().is_some()) =>
             {
-                let expr = sort_expression(args[0].clone())?;
+                let expr = self.exprs.with_document_order(sort_expression(args[0].clone())?);
                 vec![SortKey { expr, descending: false, nulls_first: false }]
             }
             _ => self.aggregate_order(arguments, &uncoerced, &args, at)?,

@@ -1027,6 +1027,7 @@ pub(super) fn sort_key(
     };
     check_sort_collation(expr.ty())?;
     let expr = sort_expression(expr.without_equivalent_collation().clone())?;
+    let expr = exprs.with_document_order(expr);
     let nulls_first = item.nulls_first.unwrap_or(descending);
     Ok(SortKey { expr, descending, nulls_first })
 }

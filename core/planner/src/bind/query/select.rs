@@ -749,9 +749,10 @@ fn move_collations_to_outputs(keys: &mut [SortKey], exprs: &mut [Expr]) {
         let (Some(index), Some(collation)) = (input.column_position(), ty.collation()) else {
             continue;
         };
-        // Another key may sort the same column by its bytes.
+        // Another key may sort the same column by its bytes, and a document in the result must keep
+        // its plain type.
         let readers = keys.iter().filter(|key| key.expr.columns().any(|at| at == index));
-        if collation.is_default() && readers.count() == 1 {
+        if collation.is_default() && !ty.is_document() && readers.count() == 1 {
             let value = std::mem::replace(&mut exprs[index], Expr::bool(true));
             exprs[index] = value.with_collation(Some(collation));
             keys[position].expr = output_column(exprs, index);
