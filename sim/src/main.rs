@@ -326,7 +326,7 @@ fn feature(name: &str) -> Result<Feature, &'static str> {
 }
 
 fn check_canary_names(canaries: &[String]) -> Result<(), String> {
-    let unknown = canaries.iter().find(|name| mutants().iter().all(|bug| bug.name != **name));
+    let unknown = canaries.iter().find(|name| Canary::by_name(name).is_none());
     unknown.map_or(Ok(()), |name| Err(format!("unknown canary {name}; see basalt-sim list")))
 }
 

@@ -84,11 +84,12 @@ impl MutantResult {
     }
 }
 
-/// Returns the bugs that can be planted.
+/// Returns the bugs that a simulated run can expose. The others need PostgreSQL as the oracle.
 pub fn mutants() -> Vec<Mutant> {
     let of = |name, expected_checks| Mutant { name, expected_checks };
     Canary::ALL
         .iter()
+        .filter(|(_, expected_checks)| *expected_checks != "postgres")
         .map(|(canary, expected_checks)| of(canary.name(), *expected_checks))
         .collect()
 }

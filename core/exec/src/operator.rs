@@ -21,6 +21,12 @@ use crate::vectorized::key_filter::KeyFilter;
 /// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
 
+/// Returns the number of rows at which a batch is full, which is [`BATCH_ROWS`] in production.
+#[inline]
+pub fn full_batch_rows() -> usize {
+    basalt_runtime::knob!(BATCH_ROWS, 1..8)
+}
+
 /// The size in bytes at which a batch ends early. A single value can be as large as 16 MiB.
 pub const BATCH_BYTES: usize = 4 << 20;
 
@@ -37,16 +43,19 @@ pub struct BatchSize {
 }
 
 impl BatchSize {
-    /// The sizes for a consumer that reads all rows.
-    pub const FULL: BatchSize =
-        BatchSize { rows: BATCH_ROWS, rows_max: BATCH_ROWS, is_first: false };
+    /// Returns the sizes for a consumer that reads all rows.
+    #[inline]
+    pub fn full() -> BatchSize {
+        let rows = full_batch_rows();
+        BatchSize { rows, rows_max: rows, is_first: false }
+    }
 
     /// Returns the sizes for a consumer that will probably stop after `count` rows.
     pub fn starting_at(count: usize) -> BatchSize {
         BatchSize {
-            rows: count.clamp(1, BATCH_ROWS),
-            is_first: count < BATCH_ROWS,
-            ..BatchSize::FULL
+            rows: count.clamp(1, full_batch_rows()),
+            is_first: count < full_batch_rows(),
+            ..BatchSize::full()
         }
     }
 

@@ -28,7 +28,7 @@ use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
 use basalt_runtime::WorkKind;
 use basalt_runtime::cost_meter::TURN_NS_MAX;
 
-use super::operator::BATCH_ROWS;
+use super::operator::{BATCH_ROWS, full_batch_rows};
 
 /// The number of rows, or joined pairs, per slice. This is one to three milliseconds of work.
 pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
@@ -108,7 +108,7 @@ impl Slice {
     #[inline]
     fn with_budget(rows: usize, budget: impl FnOnce(u64) -> StepBudget) -> Slice {
         let rows = rows.max(1);
-        let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
+        let (remaining, batch) = (Cell::new(rows), rows.min(full_batch_rows()));
         let work = budget(TURN_STEPS.min(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW));
         let steps_max = Cell::new(if rows == usize::MAX { u64::MAX } else { SLICE_STEPS });
         Slice {

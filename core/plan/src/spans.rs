@@ -426,7 +426,8 @@ impl Key<'_> {
 
     /// Returns the span of a conjunction of `restrictions`, and the positions of those it enforces.
     fn span(self, restrictions: &[KeyRestriction<'_>]) -> (Span, Vec<usize>) {
-        let (mut span, held) = self.span_within(restrictions, PLANNED_COMBINATIONS_MAX);
+        let (mut span, held) =
+            self.span_within(restrictions, basalt_runtime::knob!(PLANNED_COMBINATIONS_MAX, 1..4));
         let is_next_list = |next: &KeyRestriction<'_>| {
             next.position == span.prefix.len() && matches!(next.restriction, Restriction::List(_))
         };

@@ -5,10 +5,12 @@
 //! - [`sometimes!`](crate::sometimes) marks a rare branch. A seed sweep lists the marks that were
 //!   never reached.
 //! - [`buggify!`](crate::buggify), as in FoundationDB, is occasionally true in some simulated runs.
-//!   It selects a legal but unlikely path, such as a smaller batch, an early flush or a delayed
-//!   response. A site that fires also counts as a reached mark.
+//!   It selects a legal but unlikely path, such as an early flush or a delayed response. A site
+//!   that fires also counts as a reached mark.
+//! - [`knob!`](crate::knob) reads a threshold that selects an algorithm or splits a batch. The same
+//!   runs may draw a much lower value for it, so that a few rows reach the paths of large inputs.
 //!
-//! Without the `canaries` Cargo feature, which only the simulator enables, all three are constants
+//! Without the `canaries` Cargo feature, which only the simulator enables, all four are constants
 //! and compile to nothing. With it, they use a thread-local, because each simulation runs on one
 //! thread.
 
@@ -25,6 +27,7 @@ macro_rules! canaries {
 
         impl Canary {
             /// All canaries, each with the space-separated names of the checks that may detect it.
+            /// `postgres` stands for the comparison with PostgreSQL.
             pub const ALL: &'static [(Canary, &'static str)] = &[$((Canary::$name, $check),)*];
 
             pub fn name(self) -> &'static str {
@@ -127,12 +130,17 @@ canaries! {
     TrustOwnClock => "clocks",
     /// A follower takes log entries whose rows do not fit in its memory.
     OverfillFollower => "memory",
+    /// An `UPDATE` does not look for its new keys among the stored rows.
+    SkipUpdateUniqueCheck => "postgres",
+    /// A write does not wait for the lock that another transaction holds on its row.
+    SkipRowLock => "postgres",
 }
 
 #[cfg(feature = "canaries")]
 mod active {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
+    use std::ops::Range;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::Canary;
@@ -143,31 +151,66 @@ mod active {
     const FIRE_PER_MILLION: u32 = 250_000;
     /// The probability, in parts per million, that a site is enabled in a run that uses `buggify!`.
     const ENABLED_PER_MILLION: u32 = 250_000;
+    /// The probability, in parts per million, that such a run draws the value of a knob.
+    const DRAWN_PER_MILLION: u32 = 500_000;
+
+    /// A test of the name of a site.
+    type SiteFilter = Box<dyn Fn(&str) -> bool>;
 
     #[derive(Default)]
     struct Probes {
         planted: Vec<Canary>,
         marks: BTreeMap<&'static str, u64>,
         root: Option<Rng>,
-        /// The state of each `buggify!` site, indexed by site number.
+        /// The state of each site, indexed by site number.
         sites: Vec<SiteState>,
+        is_excluded: Option<SiteFilter>,
+        /// The drawn values of the knobs that the run has read.
+        knobs: BTreeMap<&'static str, u64>,
         is_reference: bool,
     }
 
-    /// The state of a `buggify!` site in the current run.
+    impl Probes {
+        /// Returns the state of `site`, or `None` if the run takes no unlikely paths. At the first
+        /// visit, `choose` derives the state from a stream that depends only on the site's name.
+        fn state_of(
+            &mut self,
+            site: &Site,
+            choose: impl FnOnce(Rng) -> SiteState,
+        ) -> Option<&mut SiteState> {
+            let (root, number) = (self.root.as_ref()?, site.number());
+            if number >= self.sites.len() {
+                self.sites.resize_with(number + 1, SiteState::default);
+            }
+            let state = &mut self.sites[number];
+            if let SiteState::Unvisited = state {
+                let is_excluded = self.is_excluded.as_ref().is_some_and(|test| test(site.name));
+                *state =
+                    if is_excluded { SiteState::Disabled } else { choose(root.fork(site.name)) };
+                if let SiteState::Drawn(value) = state {
+                    self.knobs.insert(site.name, *value);
+                    self.marks.insert(site.name, 1);
+                }
+            }
+            Some(state)
+        }
+    }
+
+    /// The state of a `buggify!` site or a knob in the current run.
     #[derive(Default)]
     enum SiteState {
         #[default]
         Unvisited,
         Disabled,
         Enabled(Box<Rng>),
+        Drawn(u64),
     }
 
     /// The number of sites that any run in this process has reached.
     static SITES: AtomicUsize = AtomicUsize::new(0);
 
-    /// A `buggify!` call site, which must have a unique name. Its behavior depends only on that
-    /// name. Its number depends on earlier runs in the process, and is used only as an index.
+    /// A call of `buggify!` or `knob!`, which must have a unique name. Its behavior depends only on
+    /// that name. Its number depends on earlier runs in the process, and is used only as an index.
     pub struct Site {
         name: &'static str,
         /// The site number plus one, or 0 if no number has been assigned yet.
@@ -199,18 +242,28 @@ mod active {
 
     thread_local! {
         static PROBES: RefCell<Probes> = RefCell::default();
+        /// Whether the run has a generator. Knobs are read in inner loops, so this test is cheap.
+        static HAS_ROOT: Cell<bool> = const { Cell::new(false) };
     }
 
     /// Starts a run on this thread: enables the `planted` canaries and resets all mark counts. If
-    /// `buggify` is given, it decides which `buggify!` sites fire. Otherwise none do.
+    /// `buggify` is given, it decides which `buggify!` sites fire and draws the knobs. Otherwise no
+    /// site fires, and each knob has its production value.
     pub fn begin_run(planted: Vec<Canary>, buggify: Option<Rng>) {
+        HAS_ROOT.set(buggify.is_some());
         PROBES.with_borrow_mut(|probes| {
             *probes = Probes { planted, root: buggify, ..Probes::default() };
         });
     }
 
+    /// Disables the sites and knobs whose names `is_excluded` accepts, in a run that has just begun.
+    pub fn exclude(is_excluded: impl Fn(&str) -> bool + 'static) {
+        PROBES.with_borrow_mut(|probes| probes.is_excluded = Some(Box::new(is_excluded)));
+    }
+
     /// Makes [`is_reference`] true until the next run begins.
     pub fn begin_reference() {
+        HAS_ROOT.set(false);
         PROBES.set(Probes { is_reference: true, ..Probes::default() });
     }
 
@@ -234,25 +287,48 @@ mod active {
         PROBES.with_borrow_mut(|probes| *probes.marks.entry(mark).or_default() += 1);
     }
 
+    /// Returns the values that the run has drawn for the knobs that it has read.
+    pub fn knobs_drawn() -> BTreeMap<&'static str, u64> {
+        PROBES.with_borrow(|probes| probes.knobs.clone())
+    }
+
+    #[inline]
     pub fn fires(site: &'static Site) -> bool {
+        HAS_ROOT.get() && draw_firing(site)
+    }
+
+    fn draw_firing(site: &'static Site) -> bool {
+        let choose = |mut stream: Rng| {
+            let is_enabled = stream.chance(ENABLED_PER_MILLION);
+            if is_enabled { SiteState::Enabled(Box::new(stream)) } else { SiteState::Disabled }
+        };
         PROBES.with_borrow_mut(|probes| {
-            let Some(root) = &probes.root else { return false };
-            let number = site.number();
-            if number >= probes.sites.len() {
-                probes.sites.resize_with(number + 1, SiteState::default);
-            }
-            let state = &mut probes.sites[number];
-            if let SiteState::Unvisited = state {
-                let mut stream = Box::new(root.fork(site.name));
-                let is_enabled = stream.chance(ENABLED_PER_MILLION);
-                *state = if is_enabled { SiteState::Enabled(stream) } else { SiteState::Disabled };
-            }
-            let SiteState::Enabled(stream) = state else { return false };
+            let Some(SiteState::Enabled(stream)) = probes.state_of(site, choose) else {
+                return false;
+            };
             let fires = stream.chance(FIRE_PER_MILLION);
             if fires {
                 *probes.marks.entry(site.name).or_default() += 1;
             }
             fires
+        })
+    }
+
+    /// Returns this run's value of the knob at `site`, or `None` if it has the production value.
+    #[inline]
+    pub fn drawn(site: &'static Site, range: Range<u64>) -> Option<u64> {
+        if HAS_ROOT.get() { draw_value(site, range) } else { None }
+    }
+
+    fn draw_value(site: &'static Site, range: Range<u64>) -> Option<u64> {
+        let choose = |mut stream: Rng| {
+            let is_drawn = stream.chance(DRAWN_PER_MILLION);
+            let value = range.start + stream.below(range.end - range.start);
+            if is_drawn { SiteState::Drawn(value) } else { SiteState::Disabled }
+        };
+        PROBES.with_borrow_mut(|probes| match probes.state_of(site, choose) {
+            Some(SiteState::Drawn(value)) => Some(*value),
+            _ => None,
         })
     }
 }
@@ -286,14 +362,20 @@ mod inactive {
     pub const fn fires(_: &Site) -> bool {
         false
     }
+
+    #[inline(always)]
+    pub const fn drawn(_: &Site, _: std::ops::Range<u64>) -> Option<u64> {
+        None
+    }
 }
 
 #[cfg(feature = "canaries")]
 pub use active::{
-    Site, begin_reference, begin_run, fires, is_reference, marks_reached, planted, reached,
+    Site, begin_reference, begin_run, drawn, exclude, fires, is_reference, knobs_drawn,
+    marks_reached, planted, reached,
 };
 #[cfg(not(feature = "canaries"))]
-pub use inactive::{Site, fires, is_reference, planted, reached};
+pub use inactive::{Site, drawn, fires, is_reference, planted, reached};
 
 /// Returns whether the simulator has planted the named bug: `canary!(AckBeforeCommit)`. Always
 /// `false` in production.
@@ -319,6 +401,28 @@ macro_rules! buggify {
     ($site:literal) => {{
         static SITE: $crate::probe::Site = $crate::probe::Site::new($site);
         $crate::probe::fires(&SITE)
+    }};
+}
+
+/// Returns the numeric constant `$name`, or a value that the run has drawn from `$range`:
+/// `knob!(RUN_ROWS, 2..16)`. Always the constant in production.
+///
+/// The value stays the same during a run, and must not change any result. The knob is named after
+/// the crate and the constant, so calls with both in common must also have the same range.
+#[macro_export]
+macro_rules! knob {
+    ($name:ident, $range:expr) => {{
+        static SITE: $crate::probe::Site = $crate::probe::Site::new(concat!(
+            "knob: ",
+            env!("CARGO_PKG_NAME"),
+            " ",
+            stringify!($name)
+        ));
+        let mut value = $name;
+        if let Some(drawn) = $crate::probe::drawn(&SITE, $range) {
+            value = drawn as _;
+        }
+        value
     }};
 }
 
@@ -352,6 +456,25 @@ mod tests {
         assert!((70..130).contains(&chosen), "{chosen} of 400 runs chose the site");
         let share = fired * 100 / (chosen * 100);
         assert!((20..30).contains(&share), "{share} % of the visits fired");
+    }
+
+    #[test]
+    fn a_knob_is_drawn_once_in_half_of_the_runs() {
+        const ROWS: usize = 1_000;
+        let read = || [crate::knob!(ROWS, 1..4), crate::knob!(ROWS, 1..4)];
+        let mut counts = std::collections::BTreeMap::<usize, usize>::new();
+        for seed in 0..400 {
+            begin_run(vec![], Some(Rng::from_u64(seed)));
+            let [value, other_call] = read();
+            assert_eq!([other_call, read()[0]], [value; 2]);
+            assert_eq!(knobs_drawn().is_empty(), value == ROWS);
+            *counts.entry(value).or_default() += 1;
+            begin_run(vec![], Some(Rng::from_u64(seed)));
+            exclude(|name| name == "knob: basalt-runtime ROWS");
+            assert_eq!(read(), [ROWS; 2]);
+        }
+        assert_eq!(counts.keys().copied().collect::<Vec<_>>(), [1, 2, 3, ROWS]);
+        assert!((160..240).contains(&counts[&ROWS]), "{counts:?}");
     }
 
     #[test]

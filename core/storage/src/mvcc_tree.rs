@@ -276,7 +276,7 @@ impl MvccTree {
     /// of its key. Returns for each whether its key existed, or `None` if it was not inserted.
     pub fn put_run(&mut self, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<Option<bool>> {
         let precedes_run = |(last, _): (KeyRef<'_>, Record<'_>)| last < KeyRef::from(rows[0].0);
-        if rows.len() >= APPENDED_ROWS_MIN
+        if rows.len() >= basalt_runtime::knob!(APPENDED_ROWS_MIN, 1..4)
             && self.newest.range(ALL_KEYS).next_back().is_none_or(precedes_run)
         {
             self.append(rows);

@@ -83,7 +83,7 @@ where
         let Some(primary_key) = self.key_to_fetch(entry) else {
             return Some((self.convert)(entry, None));
         };
-        if self.lookups >= SINGLE_LOOKUPS {
+        if self.lookups >= basalt_runtime::knob!(SINGLE_LOOKUPS, 1..3) {
             self.fetch_group::<BACK>(entry, primary_key);
             return self.ready[usize::from(BACK)].pop_front();
         }

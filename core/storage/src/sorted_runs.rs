@@ -34,7 +34,7 @@ pub struct SortedRuns<V> {
 
 impl<V> Default for SortedRuns<V> {
     fn default() -> SortedRuns<V> {
-        SortedRuns::with_run_entries(RUN_ENTRIES)
+        SortedRuns::with_run_entries(basalt_runtime::knob!(RUN_ENTRIES, 4..16))
     }
 }
 
@@ -149,7 +149,7 @@ fn position(item: u64) -> usize {
 /// several times faster than keys. That is repeated up to `rounds` times for the items that tie.
 fn sort_positions<V>(run: &[(Key, V)], items: &mut [u64], rounds: usize) {
     let key = |item: u64| &run[position(item)].0;
-    if items.len() < ABBREVIATED_MIN || rounds == 0 {
+    if items.len() < basalt_runtime::knob!(ABBREVIATED_MIN, 2..4) || rounds == 0 {
         return items.sort_unstable_by_key(|item| key(*item));
     }
     let template = key(items[0]).as_slice();

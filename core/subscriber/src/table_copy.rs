@@ -129,8 +129,7 @@ fn copy_table(
     // Upserts can be repeated, and their table may have other writers, with which one large
     // transaction would keep conflicting. The effects of a trigger must not be repeated.
     let commits_parts = def.is_upsert && table.has_primary_key() && !target.has_triggers();
-    let part_bytes =
-        if basalt_runtime::buggify!("subscription: small parts") { 512 } else { PART_BYTES };
+    let part_bytes = basalt_runtime::knob!(PART_BYTES, 512..2_048);
     routine_context.wait(upstream.start_copy(&source.statement(table)))??;
     let (mut rows, mut bytes) = (0, 0);
     loop {

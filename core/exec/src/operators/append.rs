@@ -46,7 +46,7 @@ impl<'p> AppendExec<'p> {
     }
 
     fn size(&self) -> BatchSize {
-        self.probable.map_or(BatchSize::FULL, BatchSize::starting_at)
+        self.probable.map_or_else(BatchSize::full, BatchSize::starting_at)
     }
 
     /// Opens `input` in the required order. The sort does only the work that its keys leave.

@@ -13,7 +13,7 @@ use super::join::HashJoinExec;
 use super::subplan::{RowsWanted, Subplan, SubplanRun};
 use crate::ExecContext;
 use crate::open::open;
-use crate::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, left_rows_for};
+use crate::operator::{DeferredError, ExecNode, Operator, Row, full_batch_rows, left_rows_for};
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
 /// values as parameters.
@@ -113,7 +113,7 @@ impl<'p> ApplyExec<'p> {
         // If the right side may see the statement's writes, return the rows of one left row at a
         // time, and only when they are complete.
         let row_at_a_time = context.procedural.is_some();
-        while self.ready.len() < BATCH_ROWS || row_at_a_time && self.current.is_some() {
+        while self.ready.len() < full_batch_rows() || row_at_a_time && self.current.is_some() {
             // A LIMIT above may have enough: return these rows before fetching more left ones.
             let left_batch_is_done =
                 (self.pending.len() == 0 || row_at_a_time) && !self.ready.is_empty();

@@ -31,7 +31,7 @@ use basalt_types::Datum;
 use super::lock_rows::lock_delegated;
 use crate::memory::row_bytes;
 use crate::open::open_with_limit;
-use crate::operator::{BATCH_ROWS, ExecNode, Operator, Row, eval_exprs};
+use crate::operator::{ExecNode, Operator, Row, eval_exprs, full_batch_rows};
 use crate::{ExecContext, Memory, ReturningSink};
 
 /// Below a limit, the candidates are read again up to this multiple of those that have been passed,
@@ -293,7 +293,8 @@ impl Operator for CursorLocksExec<'_> {
                 return Poll::Pending;
             }
             // A function may change the rows that follow its own.
-            let count = if self.is_volatile { 1 } else { self.expected.clamp(1, BATCH_ROWS) };
+            let count =
+                if self.is_volatile { 1 } else { self.expected.clamp(1, full_batch_rows()) };
             ready!(self.read_candidates(count, context))?;
             if self.candidates.is_empty() {
                 return Poll::Ready(Ok(None));

@@ -21,11 +21,11 @@ use basalt_plan::physical::{HashJoin, NestedLoop};
 
 use super::hash_table::{KeyBatch, KeyTable};
 use super::row_input::RowInput;
-use super::vectorized_plan::VECTORIZED_ROWS_MIN;
+use super::vectorized_plan::is_large_input;
 use crate::ExecContext;
 use crate::Memory;
 use crate::open::open;
-use crate::operator::{BATCH_ROWS, BatchOutput, ExecNode, Operator, Row, left_rows_for};
+use crate::operator::{BatchOutput, ExecNode, Operator, Row, full_batch_rows, left_rows_for};
 use crate::spill::external_sort::{SortedRows, Sorter, with_keys};
 use matcher::{JoinMatcher, defers_right, join_key, reads_left_first};
 use sort_merge::SortMergeJoin;
@@ -59,7 +59,7 @@ impl<'p> ProbeInput<'p> {
 
     /// Tells the left input that the consumer will probably stop after `count` joined rows.
     fn start_small(&mut self, count: usize) {
-        self.may_stop |= count < BATCH_ROWS;
+        self.may_stop |= count < full_batch_rows();
         self.operator.start_small(left_rows_for(count, self.plan, self.joined_rows));
     }
 
@@ -310,11 +310,7 @@ impl<'p> HashJoinExec<'p> {
     /// Opens the vectorized form of the join, if there is one and it pays.
     fn vectorize(&self) -> Option<VectorizedHashJoin<'p>> {
         let HashJoin { left, right, .. } = self.plan;
-        let is_large =
-            [left, right].iter().any(|side| side.estimated_rows() >= VECTORIZED_ROWS_MIN);
-        if self.left.may_stop
-            || !is_large && !basalt_runtime::buggify!("exec: a small join is vectorized")
-        {
+        if self.left.may_stop || !is_large_input(left) && !is_large_input(right) {
             return None;
         }
         VectorizedHashJoin::open(self.plan)

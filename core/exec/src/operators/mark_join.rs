@@ -105,7 +105,7 @@ impl<'p> MarkJoinExec<'p> {
             running: None,
             subplan: Subplan::new(&plan.subquery, &plan.arguments, wanted, plan.is_volatile),
             guards: VecDeque::new(),
-            window: BatchSize::FULL,
+            window: BatchSize::full(),
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && !plan.arguments.is_empty(),
         }

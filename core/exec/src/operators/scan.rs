@@ -33,7 +33,7 @@ use super::ordered::Merge;
 use crate::ExecContext;
 use crate::carried_values::CarriedValues;
 use crate::operator::{
-    BATCH_ROWS, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
+    full_batch_rows, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
     Operator, Row,
 };
 use crate::remote::{exchange, prefetch};
@@ -181,7 +181,7 @@ impl<'p> TableScanExec<'p> {
             order: None,
             to_skip: 0,
             sample: None,
-            size: BatchSize::FULL,
+            size: BatchSize::full(),
             progress: FilterProgress::default(),
             has_markers: false,
             marker: None,
@@ -340,7 +340,7 @@ impl<'p> TableScanExec<'p> {
             context.slice.charge_rows(bytes / DOCUMENT_BYTES_PER_ROW);
         }
         context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
-        if rows.len() >= BATCH_ROWS_MIN && !self.plan.filter.as_ref().is_some_and(Expr::is_volatile)
+        if rows.len() >= basalt_runtime::knob!(BATCH_ROWS_MIN, 1..4) && !self.plan.filter.as_ref().is_some_and(Expr::is_volatile)
         {
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = Batch::stored(&self.plan.layout, rows.into_owned());
@@ -462,7 +462,7 @@ impl<'p> TableScanExec<'p> {
         let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
         let (rows, counts_rejected) =
             (self.next_rows(context), self.has_markers && self.plan.is_paged);
-        (counts_rejected || rows < BATCH_ROWS && is_filtered)
+        (counts_rejected || rows < full_batch_rows() && is_filtered)
             .then_some(PageRows { count: rows as u32, counts_rejected })
     }
 
@@ -723,7 +723,7 @@ impl Operator for TableScanExec<'_> {
 
     fn rewind(&mut self) -> bool {
         (self.state, self.size, self.processed) =
-            (ScanState::New, BatchSize::FULL, self.stored.len());
+            (ScanState::New, BatchSize::full(), self.stored.len());
         self.progress = FilterProgress::default();
         self.targets.clear();
         self.order.is_none() && !self.deferred_error.is_pending()

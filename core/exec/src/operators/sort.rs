@@ -15,7 +15,7 @@ use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
 use basalt_types::{Datum, compare};
 
 use super::row_input::RowInput;
-use super::vectorized_plan::{BatchInput, VECTORIZED_ROWS_MIN};
+use super::vectorized_plan::{BatchInput, is_large_input};
 use crate::ExecContext;
 use crate::memory::Memory;
 use crate::operator::{BatchOutput, BatchSize, ExecNode, Operator, Row, top_rows};
@@ -117,19 +117,17 @@ impl<'p> SortExec<'p> {
         keys: Cow<'p, [SortKey]>,
         top: Option<&'p TopN>,
     ) -> SortExec<'p> {
-        let (input, size, stage) = (RowInput::new(input), BatchSize::FULL, Stage::New);
+        let (input, size, stage) = (RowInput::new(input), BatchSize::full(), Stage::New);
         SortExec { input, batches: None, keys, top, wanted: None, size, disk_bytes: 0, stage }
     }
 
     /// Returns the vectorized input of a top-N sort, if it has one and that pays.
     fn vectorize(&self, context: &ExecContext<'_>) -> Option<Box<BatchInput<'p>>> {
         let plan = self.input.operator.plan();
-        let is_large = plan.estimated_rows() >= VECTORIZED_ROWS_MIN
-            || basalt_runtime::buggify!("exec: a small top-N sort is vectorized");
         let has_plain_keys = !self.keys.is_empty()
             && self.keys.iter().all(|key| key.expr.column_position().is_some());
         let is_possible = has_plain_keys && context.procedural.is_none();
-        (is_large && is_possible).then(|| BatchInput::open(plan).map(Box::new))?
+        (is_large_input(plan) && is_possible).then(|| BatchInput::open(plan).map(Box::new))?
     }
 
     /// Starts the sort. Returns whether its input omits the first `skipped` rows.

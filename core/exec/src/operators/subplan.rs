@@ -30,7 +30,7 @@ use super::interleaving::Interleaving;
 use super::join::KeptTables;
 use crate::memory::row_bytes;
 use crate::open::open;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, ExecNode, Operator, Row};
+use crate::operator::{BATCH_BYTES, ExecNode, Operator, Row, full_batch_rows};
 use crate::remote::prefetch::announce_subplan;
 use crate::{ExecContext, is_deferrable_error};
 
@@ -260,7 +260,7 @@ impl<'p> Subplan<'p> {
         let own = Interleaving { weight: Cell::new(0), allowance, is_blocked: Cell::new(false) };
         let mut output = self.ahead[self.stepped].output.take().unwrap_or_else(|| {
             own.charge(nodes_of(self.plan).len() * OPERATOR_BYTES);
-            let missing = if self.wanted == RowsWanted::All { BATCH_ROWS } else { 1 };
+            let missing = if self.wanted == RowsWanted::All { full_batch_rows() } else { 1 };
             let operator = self.open().into_operator();
             Box::new(BufferedOutput { operator, batches: VecDeque::new(), missing, end: None })
         });

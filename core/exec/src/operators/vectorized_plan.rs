@@ -27,7 +27,12 @@ use crate::operator::{
 use crate::vectorized::{self, BATCH_ROWS_MIN, Batch};
 
 /// The estimated number of input rows from which a join or a top-N sort is vectorized.
-pub const VECTORIZED_ROWS_MIN: f64 = 1_024.0;
+const VECTORIZED_ROWS_MIN: f64 = 1_024.0;
+
+/// Returns whether `input` has enough rows for a vectorized join or top-N sort to pay.
+pub fn is_large_input(input: &Physical) -> bool {
+    input.estimated_rows() >= basalt_runtime::knob!(VECTORIZED_ROWS_MIN, 0..4)
+}
 
 /// A function that processes one batch.
 pub type Consumer<'c> = &'c mut dyn FnMut(&Batch<'_>, &EvalContext<'_>) -> SqlResult<()>;
@@ -275,7 +280,8 @@ impl BatchSource<'_> {
     ) -> Poll<SqlResult<Option<BatchOutput<()>>>> {
         let mut is_consumed = |rows: &[Row]| {
             let run = |eval: &EvalContext<'_>| consume(&Batch::decoded(rows), eval);
-            rows.len() >= BATCH_ROWS_MIN && vectorized::try_vectorized(context, run).is_some()
+            rows.len() >= basalt_runtime::knob!(BATCH_ROWS_MIN, 1..4)
+                && vectorized::try_vectorized(context, run).is_some()
         };
         Poll::Ready(Ok(match self {
             BatchSource::Table(scan) => return scan.next_with(context, consume),

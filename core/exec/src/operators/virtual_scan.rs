@@ -11,7 +11,7 @@ use basalt_plan::physical::VirtualScan;
 use basalt_types::Datum;
 
 use crate::ExecContext;
-use crate::operator::{BATCH_ROWS, Operator, Row};
+use crate::operator::{Operator, Row, full_batch_rows};
 use crate::remote::exchange;
 
 /// The operator that scans a virtual table, whose rows are built in full or for certain keys.
@@ -79,7 +79,7 @@ impl Operator for VirtualScanExec<'_> {
             if wanted {
                 batch.push(self.plan.columns.iter().map(|at| row[*at].clone()).collect());
             }
-            if batch.len() == BATCH_ROWS
+            if batch.len() == full_batch_rows()
                 || self.at - first == crate::time_slice::SLICE_ROWS
                 || context.slice.check_steps()
             {

@@ -32,7 +32,7 @@ use itertools::Itertools;
 use super::spill_file::RowSpillFile;
 use crate::ExecContext;
 use crate::memory::{Memory, row_bytes};
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row, full_batch_rows};
 
 /// The values of the sort keys that are not columns of a row, and the row.
 pub type KeyedRow = (Row, Row);
@@ -210,11 +210,11 @@ impl Sorter {
         self.bytes += bytes;
         self.rows.push(keyed);
         match self.limit {
-            None if self.rows.len() == RUN_ROWS => {
+            None if self.rows.len() == basalt_runtime::knob!(RUN_ROWS, 2..16) => {
                 self.sort();
                 self.sorted.push(std::mem::take(&mut self.rows));
             }
-            Some(limit) if self.rows.len() >= 2 * limit.max(BATCH_ROWS) => {
+            Some(limit) if self.rows.len() >= 2 * limit.max(full_batch_rows()) => {
                 self.truncate(limit, memory);
             }
             _ => {}
@@ -304,7 +304,7 @@ impl Sorter {
                 (rows, bytes) = (rows + 1, bytes + row_bytes(&row));
                 kept.add(vec![Datum::Int8(position)], row, context.memory)?;
             }
-            if rows >= BATCH_ROWS || bytes >= BATCH_BYTES {
+            if rows >= full_batch_rows() || bytes >= BATCH_BYTES {
                 (rows, bytes) = (0, 0);
                 kept.make_room(context)?;
             }
@@ -475,8 +475,8 @@ impl SortedRows {
             SortedSource::Memory(rows) => rows.size_hint().0.min(self.remaining),
             SortedSource::Disk(_) => 0,
         };
-        let (mut batch, mut bytes) = (Vec::with_capacity(known.min(BATCH_ROWS)), 0);
-        while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
+        let (mut batch, mut bytes) = (Vec::with_capacity(known.min(full_batch_rows())), 0);
+        while batch.len() < full_batch_rows() && bytes < BATCH_BYTES {
             let Some((_, row)) = self.next_row(context)? else { break };
             // Rows of an in-memory sort need no byte limit, because they are already allocated.
             bytes += if self.bytes == 0 { row_bytes(&row) } else { 0 };

@@ -14,7 +14,7 @@ use basalt_plan::Prepared;
 use basalt_types::Datum;
 
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_ROWS, Row};
+use crate::operator::{Row, full_batch_rows};
 use crate::{ExecContext, Memory, RowSink, Spool};
 
 /// A list of rows that continues in a temporary file when its statement's memory runs short.
@@ -78,7 +78,9 @@ impl RowStore {
         };
         spilled.last.push(row);
         spilled.last_bytes += bytes;
-        if spilled.last_bytes < spilled.spool.block_bytes() && spilled.last.len() < BATCH_ROWS {
+        if spilled.last_bytes < spilled.spool.block_bytes()
+            && spilled.last.len() < full_batch_rows()
+        {
             return Ok(());
         }
         memory.release(spilled.last_bytes);

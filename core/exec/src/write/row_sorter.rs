@@ -13,7 +13,7 @@ use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 use bytes::Bytes;
 
 use crate::ExecContext;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS};
+use crate::operator::{BATCH_BYTES, full_batch_rows};
 use crate::spill::external_sort::{SortedRows, Sorter};
 
 /// An external sort of a table's rows. All are added before the first is taken, and every call must
@@ -60,7 +60,7 @@ impl RowSorter {
             unsorted => unsorted.insert(self.sorter.finish(context)?),
         };
         let (mut page, mut bytes) = (Vec::new(), 0);
-        while page.len() < BATCH_ROWS
+        while page.len() < full_batch_rows()
             && bytes < BATCH_BYTES
             && let Some((_, row)) = sorted.next_row(context)?
         {

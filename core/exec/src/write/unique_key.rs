@@ -235,7 +235,9 @@ impl<'p> UniqueKey<'p> {
         keys: &[UncheckedKey],
         context: &ExecContext<'_>,
     ) -> Option<&'p TableDef> {
-        let is_bulk = |table: &TableDef| keys.len() >= BULK_KEYS_MIN && !table.is_cold();
+        let is_bulk = |table: &TableDef| {
+            keys.len() >= basalt_runtime::knob!(BULK_KEYS_MIN, 1..4) && !table.is_cold()
+        };
         self.entry_table().filter(|table| !context.reader.is_remote() || is_bulk(table))
     }
 

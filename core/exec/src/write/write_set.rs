@@ -457,6 +457,7 @@ impl<'p> WriteSet<'p> {
                 rules.layout.encode(row, &mut buffer)?;
             }
             let (value, replaces) = (change.encoded.unwrap_or(&buffer), in_place.is_some());
+            let replaces = replaces || skips_unique_check(change);
             let entry = NewEntry { bucket, key: &key, value, row, replaces };
             self.add_key(Arbiter::PrimaryKey, entry, check, context)?;
             self.buffers = (key, buffer);
@@ -494,7 +495,8 @@ impl<'p> WriteSet<'p> {
         let Some((bucket, key)) = unique.locate(row)? else { return Ok(()) };
         crate::key_encoding::check_length(&key)?;
         let (key, value) = (&key[..], &unique.index_value(row)?[..]);
-        self.add_key(arbiter, NewEntry { bucket, key, value, row, replaces: false }, check, context)
+        let replaces = skips_unique_check(change);
+        self.add_key(arbiter, NewEntry { bucket, key, value, row, replaces }, check, context)
     }
 
     /// Removes the entry at `location` from the index table `entries` of an invalid index, unless
@@ -704,4 +706,10 @@ fn append_writes(
             row: change.value.map(Into::into),
         });
     })
+}
+
+/// Returns whether a planted bug treats the new keys of `change` as free.
+#[inline(always)]
+fn skips_unique_check(change: Change<'_>) -> bool {
+    change.old.is_some() && basalt_runtime::canary!(SkipUpdateUniqueCheck)
 }

@@ -173,8 +173,7 @@ impl Planner<'_> {
         matches!(outer.locus, Locus::Replicated)
             && !self.is_correlated
             && outer.rows > 1.0
-            && (bytes > FETCHED_BYTES_MAX
-                || basalt_runtime::buggify!("distribute: few lookups run at their owners"))
+            && bytes > basalt_runtime::knob!(FETCHED_BYTES_MAX, 0..400)
     }
 
     /// Appends to `keys`, for each scan of a sharded table in `plan`, the expressions over the

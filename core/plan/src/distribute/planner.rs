@@ -115,9 +115,7 @@ impl<'a> Planner<'a> {
 
     /// Returns whether `rows` should be repartitioned rather than gathered in order to group them.
     pub fn prefers_repartition(&self, rows: &Output) -> bool {
-        let is_large = rows.rows >= PARALLEL_ROWS_MIN
-            || basalt_runtime::buggify!("distribute: few rows are repartitioned");
-        is_large && self.may_repartition()
+        rows.rows >= basalt_runtime::knob!(PARALLEL_ROWS_MIN, 0..4) && self.may_repartition()
     }
 }
 

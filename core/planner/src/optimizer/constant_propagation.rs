@@ -105,7 +105,8 @@ fn restricted_column(condition: &Expr) -> Option<usize> {
         Expr::Compare { left, right, .. } if fits(left, right) => left,
         Expr::Compare { left, right, .. } if fits(right, left) => right,
         Expr::InList { input, list, negated: false }
-            if list.len() <= LIST_LENGTH_MAX && list.iter().all(|value| fits(input, value)) =>
+            if list.len() <= basalt_runtime::knob!(LIST_LENGTH_MAX, 1..3)
+                && list.iter().all(|value| fits(input, value)) =>
         {
             input
         }

@@ -67,7 +67,7 @@ impl<'c> Requirements<'c> {
         let Some(values) = constants(ty, restriction.values()) else { return };
         self.constant_count += values.len();
         match restriction {
-            _ if self.constant_count > CONSTANTS_MAX => {}
+            _ if self.constant_count > basalt_runtime::knob!(CONSTANTS_MAX, 0..3) => {}
             Restriction::Compare(CompareOp::Eq, _) | Restriction::List(_) => {
                 self.lists.push(values)
             }

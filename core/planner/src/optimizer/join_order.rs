@@ -688,7 +688,7 @@ impl Enumerator<'_> {
             let all = InputSet::MAX >> (InputSet::BITS as usize - parts.len());
             let edges =
                 if allows_cross_joins { vec![all; parts.len()] } else { self.graph.edges(parts) };
-            match pairs::connected_pairs(&edges, PAIRS_MAX) {
+            match pairs::connected_pairs(&edges, basalt_runtime::knob!(PAIRS_MAX, 1..4)) {
                 Some(pairs) => break (all, pairs),
                 None => self.join_smallest_pair(parts),
             }

@@ -117,7 +117,9 @@ impl<'a> Pruner<'a> {
                 self.may_compare(op.commuted(), left, set)
             }
             Expr::InList { input, list, negated: false }
-                if is_key(input) && list.len() <= LIST_LENGTH_MAX && list.iter().all(is_fixed) =>
+                if is_key(input)
+                    && list.len() <= basalt_runtime::knob!(LIST_LENGTH_MAX, 1..3)
+                    && list.iter().all(is_fixed) =>
             {
                 Expr::or(list.iter().map(|value| self.may_compare(CompareOp::Eq, value, set)))
             }

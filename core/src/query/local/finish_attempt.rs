@@ -126,6 +126,7 @@ fn lock_rows(
     {
         return None;
     }
+    let writes = if basalt_runtime::canary!(SkipRowLock) { &[] } else { writes };
     let written = writes.iter().flat_map(|write| write_locks(store, write));
     if attempt.statement.waits_without_locks(writes) {
         let unwritten = written.clone().map(|row| LockRequest { mode: RowLock::Instant, ..row });

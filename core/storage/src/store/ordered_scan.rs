@@ -88,8 +88,7 @@ impl Store {
 /// Returns whether a log entry with this number of `writes` counts as a bulk load.
 #[inline(always)]
 pub(super) fn is_bulk_load(writes: usize) -> bool {
-    writes >= BULK_WRITES_MIN
-        || writes > 1 && basalt_runtime::buggify!("storage: few rows are a bulk load")
+    writes >= basalt_runtime::knob!(BULK_WRITES_MIN, 2..4)
 }
 
 fn in_direction<I: DoubleEndedIterator>(all: I, backwards: bool) -> impl Iterator<Item = I::Item> {

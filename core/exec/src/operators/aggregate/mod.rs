@@ -33,7 +33,7 @@ use crate::key_encoding::group_key;
 use crate::memory::{OutputReservation, row_bytes};
 use crate::open::open;
 use crate::operator::{
-    BATCH_BYTES, BATCH_ROWS, BatchOutput, BatchSize, Operator, Row, rows_for_groups,
+    BATCH_BYTES, BatchOutput, BatchSize, Operator, Row, full_batch_rows, rows_for_groups,
 };
 use crate::vectorized::key_filter::KeyFilter;
 use groups::{GroupTable, Groups, allocate_group, has_key, new_group, set_count, set_prefix};
@@ -111,7 +111,7 @@ impl<'p> HashAggregateExec<'p> {
         HashAggregateExec {
             plan,
             source,
-            size: BatchSize::FULL,
+            size: BatchSize::full(),
             ready: (Vec::new(), 0),
             stage,
             disk_bytes: 0,
@@ -274,7 +274,7 @@ impl HashAggregateExec<'_> {
             self.ready.0.extend(groups);
         }
         self.size.advance(context);
-        let rest = self.ready.0.split_off(self.ready.0.len().min(BATCH_ROWS));
+        let rest = self.ready.0.split_off(self.ready.0.len().min(full_batch_rows()));
         Poll::Ready(Ok(std::mem::replace(&mut self.ready, (rest, 0)).0))
     }
 
@@ -308,7 +308,7 @@ impl HashAggregateExec<'_> {
         let batch = match &mut self.stage {
             Stage::Build(_) => Vec::new(),
             Stage::Emit(order, groups, reserved) => {
-                let next = order.take(BATCH_ROWS).map(|(_, number)| groups.take(number));
+                let next = order.take(full_batch_rows()).map(|(_, number)| groups.take(number));
                 let finish = || next.map(|group| group?.finish(plan)).collect();
                 let batch: Vec<Row> = context.eval.budget.track(finish)?;
                 reserved.release(batch.len(), context.memory);

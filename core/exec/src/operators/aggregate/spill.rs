@@ -25,7 +25,7 @@ use basalt_types::{Datum, SqlType};
 use super::groups::{Group, GroupTable, Groups, HEAD_TAG, allocate_group};
 use crate::ExecContext;
 use crate::memory::{OutputReservation, row_bytes};
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
+use crate::operator::{BATCH_BYTES, Row, full_batch_rows};
 use crate::spill::external_sort::{KeyedRow, SortedRows, Sorter};
 
 /// Limits the growth of the groups that stay in memory after spilling starts. They are spilled too
@@ -143,7 +143,7 @@ impl GroupMerger {
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<Row>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
+        while batch.len() < full_batch_rows() && bytes < BATCH_BYTES {
             let Some(group) = self.next_group(plan, context)? else { break };
             let row = context.eval.budget.track(|| group.finish(plan))?;
             bytes += row_bytes(&row);
@@ -199,7 +199,11 @@ impl GroupMerger {
                         group.add(plan, &mut self.args, &row, context)?;
                     }
                 }
-                if count.is_multiple_of(BATCH_ROWS) { group.make_room(context) } else { Ok(()) }
+                if count.is_multiple_of(full_batch_rows()) {
+                    group.make_room(context)
+                } else {
+                    Ok(())
+                }
             })?;
             context.slice.spend(1)?;
             self.next = self.sorted.next_row(context)?;

@@ -14,7 +14,7 @@ use basalt_types::Datum;
 use crate::ExecContext;
 use crate::key_encoding::hash_key;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, DeferredError, Row};
+use crate::operator::{BATCH_BYTES, DeferredError, Row, full_batch_rows};
 
 /// The state for joining each left row with its candidate right rows and buffering the output.
 pub struct JoinMatcher<'p> {
@@ -189,7 +189,7 @@ impl<'p> JoinMatcher<'p> {
             self.ready_bytes = 0;
         }
         !self.deferred_error.is_pending()
-            && self.ready.len() < BATCH_ROWS
+            && self.ready.len() < full_batch_rows()
             && self.ready_bytes < BATCH_BYTES
     }
 
@@ -203,7 +203,7 @@ impl<'p> JoinMatcher<'p> {
         if self.ready.is_empty() {
             self.deferred_error.raise()?;
         }
-        let count = self.ready.len().min(BATCH_ROWS);
+        let count = self.ready.len().min(full_batch_rows());
         Ok((count > 0).then(|| self.ready.drain(..count).collect()))
     }
 }

@@ -22,7 +22,7 @@ use basalt_types::{Datum, SqlType};
 use super::matcher::{JoinMatcher, add_unmatched, join_key};
 use crate::ExecContext;
 use crate::memory::row_bytes;
-use crate::operator::{BATCH_ROWS, Row};
+use crate::operator::{Row, full_batch_rows};
 use crate::spill::external_sort::{SortedRows, Sorter};
 
 /// The one-byte sort key of a row whose join key contains a NULL. Such a row matches nothing.
@@ -82,7 +82,7 @@ impl<'p> SortMergeJoin<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         for (count, row) in rows.into_iter().enumerate() {
-            if count.is_multiple_of(BATCH_ROWS) {
+            if count.is_multiple_of(full_batch_rows()) {
                 self.sorter.make_room(context)?;
             }
             context.slice.spend(1)?;

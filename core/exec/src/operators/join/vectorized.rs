@@ -26,7 +26,7 @@ use super::build_side::{BuildTable, KeyedBatch, Probe, RowPairs};
 use super::matcher::{may_skip_left, reads_left_first};
 use super::sort_merge::SortMergeJoin;
 use crate::ExecContext;
-use crate::operator::{BATCH_BYTES, BATCH_ROWS, BatchOutput, Row};
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, BatchOutput, Row, full_batch_rows};
 use crate::operators::vectorized_plan::{BatchInput, BatchOperator, Consumer};
 use crate::vectorized::key_filter::KeyFilter;
 use crate::vectorized::{self, Batch, JoinedRows, NO_ROW, Vector};
@@ -277,7 +277,7 @@ impl<'p> VectorizedHashJoin<'p> {
                 return Poll::Pending;
             }
             context.slice.charge_rows(BATCH_ROWS);
-            if !self.table.link(LINKS_PER_ROW * BATCH_ROWS) {
+            if !self.table.link(LINKS_PER_ROW * full_batch_rows()) {
                 self.stage = Stage::Probe;
                 self.filter_left_groups();
             }
@@ -309,7 +309,7 @@ impl<'p> VectorizedHashJoin<'p> {
             fallback.join.add_all(is_left, fallback.rows.drain(..), context)?;
             let input = match fallback.from {
                 FallbackSource::Table(at) if at < self.table.len() => {
-                    let end = self.table.len().min(at + BATCH_ROWS);
+                    let end = self.table.len().min(at + full_batch_rows());
                     let values = |row| self.table.columns().iter().map(move |c| c.datum(row));
                     fallback.rows.extend((at..end).map(|row| values(row).collect::<Row>()));
                     fallback.from = FallbackSource::Table(end);
@@ -397,7 +397,8 @@ impl<'p> VectorizedHashJoin<'p> {
                 return Poll::Pending;
             }
             let mut rows = undecided.split_off(undecided.len().saturating_sub(self.pairs_max));
-            let per_row = (ROUND_PAIRS.min(self.pairs_max) / rows.len()).max(1);
+            let per_row =
+                (basalt_runtime::knob!(ROUND_PAIRS, 1..4).min(self.pairs_max) / rows.len()).max(1);
             let pairs = self.table.candidates(&mut self.probe, &rows, per_row);
             context.slice.charge_rows(rows.len().max(pairs.0.len()));
             let mut matched = pairs.0.clone();

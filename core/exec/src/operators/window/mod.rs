@@ -30,7 +30,9 @@ use basalt_types::Datum;
 use crate::ExecContext;
 use crate::memory::{OutputReservation, row_bytes};
 use crate::open::open;
-use crate::operator::{BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs};
+use crate::operator::{
+    BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs, full_batch_rows,
+};
 use crate::spill::external_sort::KeyComparator;
 use frame::{FrameOffsets, FrameRows, Partition, WindowPosition};
 use moving_aggregate::MovingAggregate;
@@ -111,7 +113,7 @@ impl<'p> WindowExec<'p> {
             offsets: Vec::new(),
             ready: VecDeque::new(),
             ready_reserved: OutputReservation::default(),
-            size: BatchSize::FULL,
+            size: BatchSize::full(),
             prefix_rows: usize::MAX,
             is_prefix: false,
             emitted: 0,
@@ -130,7 +132,9 @@ impl<'p> WindowExec<'p> {
                     return Poll::Ready(Ok(()));
                 }
                 if is_first || !self.order_keys.equals(&order) {
-                    if (self.prefix_rows..=PREFIX_ROWS_MAX).contains(&self.partition.rows.len()) {
+                    if (self.prefix_rows..=basalt_runtime::knob!(PREFIX_ROWS_MAX, 1..8))
+                        .contains(&self.partition.rows.len())
+                    {
                         self.is_prefix = true;
                         return Poll::Ready(Ok(()));
                     }
@@ -243,7 +247,7 @@ impl Operator for WindowExec<'_> {
             return Poll::Pending;
         }
         self.size.advance(context);
-        let batch: Vec<Row> = self.ready.drain(..self.ready.len().min(BATCH_ROWS)).collect();
+        let batch: Vec<Row> = self.ready.drain(..self.ready.len().min(full_batch_rows())).collect();
         context.slice.charge_rows(batch.len());
         self.ready_reserved.release(batch.len(), context.memory);
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
