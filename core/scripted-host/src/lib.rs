@@ -17,6 +17,8 @@
 
 mod clients;
 mod inspection;
+mod unlikely_paths;
 mod world;
 
+pub use unlikely_paths::is_disruptive;
 pub use world::{EPOCH_US, MS, Node, NodeInput, World, disable_replays};

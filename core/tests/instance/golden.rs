@@ -13,6 +13,7 @@ const FIRST_CONN: ConnId = ConnId(7);
 const STEP: Duration = Duration::from_millis(5);
 /// The maximum number of [`STEP`]s to wait for a response.
 const TIMEOUT_STEPS: u32 = 10_000;
+const PASSWORD: &str = "Scripted-word1";
 
 pub(super) struct Session {
     pub(super) world: World,
@@ -20,6 +21,10 @@ pub(super) struct Session {
     at: usize,
     conn: ConnId,
     client: Client,
+    /// The role that logs in over TCP, or `None` for the superuser on the admin socket.
+    role: Option<&'static str>,
+    /// Whether single statements without parameters also use the extended protocol.
+    pub(super) prepares_statements: bool,
 }
 
 impl Session {
@@ -39,13 +44,27 @@ impl Session {
     }
 
     pub(super) fn on_node(world: World, at: usize) -> Session {
-        let mut session = Session { world, at, conn: FIRST_CONN, client: admin_client("basalt") };
+        let (conn, client) = (FIRST_CONN, new_client(None, "basalt"));
+        let mut session =
+            Session { world, at, conn, client, role: None, prepares_statements: false };
         assert_eq!(session.log_in(), ClientEvent::Ready);
         session
     }
 
+    /// Creates `role`, which owns the database but is no superuser, and logs in as that role.
+    #[allow(dead_code, reason = "only the scripts use it")]
+    pub(super) fn become_owner(&mut self, role: &'static str) {
+        let create = format!("create role {role} login createdb createrole password '{PASSWORD}'");
+        assert_eq!(self.run(&create), "CREATE ROLE");
+        assert_eq!(self.run(&format!("alter database basalt owner to {role}")), "ALTER DATABASE");
+        assert_eq!(self.run(&format!("grant all on schema public to {role}")), "GRANT");
+        self.role = Some(role);
+        assert_eq!(self.reconnect("basalt"), "CONNECTED");
+    }
+
     fn log_in(&mut self) -> ClientEvent {
-        self.world.accept(self.at, self.conn, ConnKind::Admin);
+        let kind = if self.role.is_some() { ConnKind::Postgres } else { ConnKind::Admin };
+        self.world.accept(self.at, self.conn, kind);
         let mut startup = BytesMut::new();
         self.client.startup(&mut startup);
         self.exchange(startup)
@@ -53,7 +72,7 @@ impl Session {
 
     /// Replaces the connection with one to `database`, unless that is refused.
     fn reconnect(&mut self, database: &str) -> String {
-        let old_client = std::mem::replace(&mut self.client, admin_client(database));
+        let old_client = std::mem::replace(&mut self.client, new_client(self.role, database));
         let old_conn = std::mem::replace(&mut self.conn, ConnId(self.world.now));
         if let ClientEvent::Closed(error) = self.log_in() {
             (self.client, self.conn) = (old_client, old_conn);
@@ -71,7 +90,10 @@ impl Session {
             if let Some((output, _)) = self.world.nodes[self.at].output.remove(&self.conn) {
                 let mut more = BytesMut::new();
                 self.client.receive(output.into(), &mut more).unwrap();
-                assert!(more.is_empty(), "unexpected authentication request");
+                if !more.is_empty() {
+                    assert!(self.role.is_some(), "unexpected authentication request");
+                    self.world.send(self.at, self.conn, more.to_vec());
+                }
             }
             if let Some(event) = self.client.event() {
                 return event;
@@ -89,7 +111,9 @@ impl Session {
         }
         let mut message = BytesMut::new();
         match statement.split_once("\\bind") {
-            None if statement.contains("$1") => {
+            None if statement.contains("$1")
+                || self.prepares_statements && is_single(statement) =>
+            {
                 client::extended_query(&mut message, statement, &[]);
             }
             None => client::query(&mut message, statement),
@@ -112,8 +136,14 @@ impl Session {
     }
 }
 
-fn admin_client(database: &str) -> Client {
-    Client::new(Login { user: "admin", database, password: None, nonce: "n" })
+fn new_client(role: Option<&str>, database: &str) -> Client {
+    let (user, password) = (role.unwrap_or("admin"), role.map(|_| PASSWORD));
+    Client::new(Login { user, database, password, nonce: "n" })
+}
+
+/// Returns whether `text` is certainly one statement that the extended protocol accepts.
+fn is_single(text: &str) -> bool {
+    !text.contains([';', '$']) && !text.to_ascii_lowercase().starts_with("copy ")
 }
 
 /// Formats a reply as the scripts show it.

@@ -1,24 +1,27 @@
-//! Runs the [golden scripts](basalt_base::golden) of SQL, with one test per script and variant.
+//! Runs the [golden scripts](basalt_base::golden) of SQL, each in a variant that a seed draws.
 //!
-//! Scripts are read at run time, so editing or adding one needs no new build. A script begins with
-//! the variants in which it runs, and optionally with modifiers that apply to all of them:
+//! Scripts are read at run time, so editing or adding one needs no new build. The
+//! [header](script_header) of a script lists its variants. A variant is a [`Target`], followed by
+//! the [`Modifiers`], and names a test such as `merge::one+cold+role+buggify=0`.
 //!
-//! ```text
-//! # variants: one three one+cold
-//! # options: exact
-//! ```
+//! | Command line | The variants that run |
+//! |---|---|
+//! | No filter | The drawn one. A script that shows plans or an exact order also runs its first. |
+//! | A filter, or `--all` | All that the script lists, and the drawn one if a seed is set |
+//! | The full name of a test | That one, even if it is neither listed nor drawn |
+//! | `--rewrite` | The first, which replaces the expected output that differs |
 //!
-//! A variant is a [`Target`], followed by the [`Modifiers`]. If this script is `merge.txt`, its
-//! tests are `merge::one`, `merge::three` and `merge::one+cold`. With `--rewrite`, only the first
-//! variant of each selected script runs, and it replaces the expected output that differs.
+//! The seed is `BASALT_SCRIPT_SEED`, or else 0.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
 #[allow(dead_code, reason = "the scenarios in `main.rs` use the rest")]
 mod golden;
+mod script_header;
 #[allow(dead_code, reason = "the scenarios in `main.rs` use the rest")]
 mod world;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -26,17 +29,21 @@ use std::time::Duration;
 
 use basalt_base::golden::{Comparison, Transcript};
 use basalt_pgwire::client::{self, ClientEvent, ResultEnd};
+use basalt_runtime::{Rng, probe};
 use basalt_testkit::database::{TestDb, format_error};
 use bytes::{Bytes, BytesMut};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use golden::Session;
+use script_header::Header;
 use world::{MS, audit, change_limits, replica_sets_in, spill_early};
 
 /// The folders with scripts, relative to `core/tests`.
 const FOLDERS: [&str; 2] = ["instance/scripts", "../testkit/golden"];
 /// The prefix of the roles that an `each:` statement runs as.
 const MATRIX_PREFIX: &str = "can_";
+/// The role of the modifier `role`.
+const OWNER: &str = "script_owner";
 
 /// The database that runs a script.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,24 +83,33 @@ struct Modifiers {
     is_one_line: bool,
     /// `global-indexes=N`: the script leaves this many global indexes, which match their tables.
     global_indexes: Option<usize>,
+    /// `prepared`: single statements use the extended protocol.
+    prepares_statements: bool,
+    /// `role`: the session logs in as the owner of the database, who is no superuser.
+    has_ordinary_role: bool,
+    /// `buggify=N`: this seed enables `buggify!` sites and draws the knobs. Plans may differ.
+    buggify_seed: Option<u64>,
 }
 
 struct Variant {
     target: Target,
     modifiers: Modifiers,
+    /// The script's name, so that one seed takes other unlikely paths in each script.
+    script_name: String,
+    excluded_sites: Vec<String>,
 }
 
 impl Variant {
-    /// Parses a variant such as `one+cold`, and adds the modifiers in `options`.
-    fn parse(name: &str, options: &str) -> Result<Variant, String> {
-        let mut words = name.split('+').chain(options.split_whitespace());
+    /// Parses a variant such as `one+cold`, and adds the options of the script's `header`.
+    fn parse(name: &str, script_name: &str, header: &Header) -> Result<Variant, String> {
+        let mut words = name.split('+').chain(header.options.split_whitespace());
         let target = match words.next() {
             Some("executor") => Target::Executor,
             Some("one") => Target::ReplicaSets(1),
             Some("two") => Target::ReplicaSets(2),
             Some("three") => Target::ReplicaSets(3),
             Some("home") => Target::Home,
-            _ => return Err("the first line must be like \"# variants: one three home\"".into()),
+            _ => return Err(format!("the variant {name} has no target such as `one`")),
         };
         let mut modifiers = Modifiers::default();
         for word in words {
@@ -109,18 +125,36 @@ impl Variant {
                 "locale" => modifiers.has_locale = true,
                 "routines" => (modifiers.uses_routines, modifiers.has_slow_turns) = (true, true),
                 "one-line" => modifiers.is_one_line = true,
-                _ => {
-                    let count = word.strip_prefix("global-indexes=").and_then(|n| n.parse().ok());
-                    modifiers.global_indexes =
-                        Some(count.ok_or(format!("unknown modifier {word}"))?);
-                }
+                "prepared" => modifiers.prepares_statements = true,
+                "role" => modifiers.has_ordinary_role = true,
+                _ => match word.split_once('=').map(|(name, value)| (name, value.parse::<u64>())) {
+                    Some(("global-indexes", Ok(n))) => modifiers.global_indexes = Some(n as usize),
+                    Some(("buggify", Ok(seed))) => modifiers.buggify_seed = Some(seed),
+                    _ => return Err(format!("unknown modifier {word}")),
+                },
             }
+        }
+        if modifiers.buggify_seed.is_some() {
+            modifiers.comparison = Some(Comparison::Results);
         }
         let is_plain = target != Target::Executor && !modifiers.is_one_line;
         if (modifiers.is_cold || modifiers.global_indexes.is_some()) && !is_plain {
             return Err("`cold` and `global-indexes` need an instance and whole statements".into());
         }
-        Ok(Variant { target, modifiers })
+        let (script_name, excluded_sites) = (script_name.to_owned(), header.excluded_sites.clone());
+        Ok(Variant { target, modifiers, script_name, excluded_sites })
+    }
+
+    /// Enables the unlikely paths of this variant on this thread, if it has any.
+    fn begin_unlikely_paths(&self) {
+        let rng =
+            self.modifiers.buggify_seed.map(|seed| Rng::from_u64(seed).fork(&self.script_name));
+        probe::begin_run(Vec::new(), rng);
+        let excluded = self.excluded_sites.clone();
+        probe::exclude(move |site| {
+            basalt_scripted_host::is_disruptive(site)
+                || excluded.iter().any(|start| site.starts_with(start))
+        });
     }
 
     /// Starts the cluster of this variant, and returns a session on it.
@@ -143,6 +177,10 @@ impl Variant {
             }
             Target::Home => session_outside_home(world),
         };
+        if modifiers.has_ordinary_role {
+            session.become_owner(OWNER);
+        }
+        session.prepares_statements = modifiers.prepares_statements;
         let world = &mut session.world;
         if modifiers.has_slow_turns {
             world.turn_time = 5 * MS;
@@ -165,14 +203,20 @@ impl Variant {
 
     fn run(&self, script: &str) -> Transcript {
         let modifiers = &self.modifiers;
+        // The cluster forms without unlikely paths, and an earlier test may have used this thread.
+        probe::begin_run(Vec::new(), None);
         if self.target == Target::Executor {
+            self.begin_unlikely_paths();
             return run_on_executor(script, modifiers);
         }
         if modifiers.uses_routines {
             let comparison = modifiers.comparison.unwrap_or(Comparison::Results);
-            return run_in_routines(script, comparison, [(); 3].map(|()| self.start()));
+            let sessions = [(); 3].map(|()| self.start());
+            self.begin_unlikely_paths();
+            return run_in_routines(script, comparison, sessions);
         }
         let mut session = self.start();
+        self.begin_unlikely_paths();
         if modifiers.is_one_line {
             return run_lines(script, &mut session);
         }
@@ -199,10 +243,23 @@ impl Variant {
     }
 }
 
+/// The variants that a run selects for each script.
+struct Selection {
+    seed: Option<u64>,
+    has_all_listed: bool,
+    rewrites: bool,
+    filter: Option<String>,
+}
+
 fn main() -> ExitCode {
     let (flags, arguments): (Vec<String>, Vec<String>) =
-        std::env::args().partition(|argument| argument == "--rewrite");
-    let rewrites = !flags.is_empty();
+        std::env::args().partition(|argument| ["--rewrite", "--all"].contains(&&**argument));
+    let (arguments, has_flag) =
+        (Arguments::from_iter(arguments), |name: &str| flags.iter().any(|flag| flag == name));
+    let seed = std::env::var("BASALT_SCRIPT_SEED").ok().map(|seed| seed.parse().unwrap());
+    let (filter, rewrites) = (arguments.filter.clone(), has_flag("--rewrite"));
+    let has_all_listed = filter.is_some() || has_flag("--all");
+    let selection = Selection { seed, has_all_listed, rewrites, filter };
     let mut paths = Vec::new();
     for folder in FOLDERS {
         let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
@@ -210,8 +267,8 @@ fn main() -> ExitCode {
     }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
-    let trials = paths.iter().flat_map(|path| trials(path, rewrites)).collect();
-    let conclusion = libtest_mimic::run(&Arguments::from_iter(arguments), trials);
+    let trials = paths.iter().flat_map(|path| trials(path, &selection)).collect();
+    let conclusion = libtest_mimic::run(&arguments, trials);
     if rewrites && conclusion.num_passed + conclusion.num_failed == 0 {
         eprintln!("nothing was rewritten, because the filter selects no script's first variant");
         return ExitCode::FAILURE;
@@ -219,14 +276,45 @@ fn main() -> ExitCode {
     conclusion.exit_code()
 }
 
-/// Returns the tests of the script at `path`. A script without variants has one test, which fails.
-fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
+impl Selection {
+    /// Returns the names of the selected variants of the script `name`.
+    fn variants(&self, name: &str, script: &str, header: &Header) -> BTreeSet<String> {
+        let first = header.variants[0].clone();
+        if self.rewrites {
+            return [first].into();
+        }
+        let seed = self.seed.or((!self.has_all_listed).then_some(0));
+        let mut variants = BTreeSet::from_iter(seed.map(|seed| header.draw(name, seed)));
+        // A run with `buggify` compares neither plans nor the order of unsorted rows and notices.
+        let is_exact = header.options.contains("exact")
+            || first.contains("exact")
+            || first.starts_with("executor");
+        if is_exact || script.contains("\n> explain ") {
+            variants.insert(first);
+        }
+        if self.has_all_listed {
+            variants.extend(header.variants.iter().cloned());
+        }
+        let named = self.filter.as_deref().and_then(|filter| filter.strip_prefix(name));
+        let named = named.and_then(|rest| rest.strip_prefix("::"));
+        let named = named.filter(|variant| Variant::parse(variant, name, header).is_ok());
+        variants.extend(named.map(str::to_owned));
+        variants
+    }
+}
+
+/// Returns the tests of the script at `path`. One with an invalid header has one test, which fails.
+fn trials(path: &Path, selection: &Selection) -> Vec<Trial> {
     let script = fs::read_to_string(path).unwrap();
-    let header = |prefix| script.lines().take(2).find_map(|line| line.strip_prefix(prefix));
-    let (variants, options) = (header("# variants: "), header("# options: "));
-    let name = path.file_stem().unwrap().to_string_lossy();
-    let trial = |variant_name: &str| {
-        let variant = Variant::parse(variant_name, options.unwrap_or_default());
+    let (name, rewrites) = (path.file_stem().unwrap().to_string_lossy(), selection.rewrites);
+    let header = match Header::parse(&script) {
+        Ok(header) => header,
+        Err(problem) => {
+            return vec![Trial::test(format!("{name}::header"), || Err(problem.into()))];
+        }
+    };
+    let trial = |variant_name: String| {
+        let variant = Variant::parse(&variant_name, &name, &header);
         let (path, script) = (path.to_owned(), script.clone());
         Trial::test(format!("{name}::{variant_name}"), move || {
             let variant = variant?;
@@ -244,19 +332,28 @@ fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
             }
             let file = path.file_name().unwrap().display();
             let report = transcript.mismatches.iter().map(|text| format!("{file}:{text}\n\n"));
-            Err(Failed::from(report.collect::<String>()))
+            Err(Failed::from(report.collect::<String>() + &describe_draw(&variant)))
         })
     };
-    let count = if rewrites { 1 } else { usize::MAX };
-    variants.unwrap_or("none").split(' ').take(count).map(trial).collect()
+    selection.variants(&name, &script, &header).into_iter().map(trial).collect()
 }
 
-/// Fails if `script` has a misplaced header, which would be ignored, or has no statement.
-fn check_layout(script: &str, variant: &Variant) -> Result<(), &'static str> {
-    let is_header = |line: &str| line.starts_with("# variants:") || line.starts_with("# options:");
-    if script.lines().skip(2).any(is_header) {
-        return Err("the variants and options must be in the first two lines");
+/// Describes the unlikely paths that the run of `variant` has taken on this thread.
+fn describe_draw(variant: &Variant) -> String {
+    if variant.modifiers.buggify_seed.is_none() {
+        return String::new();
     }
+    let marks = probe::marks_reached().into_keys().filter(|mark| !mark.starts_with("knob: "));
+    format!(
+        "knobs: {:?}\nsites and marks: {:?}\nIf the script cannot run in this variant, see \
+         script_header.rs for the line that says so.",
+        probe::knobs_drawn(),
+        Vec::from_iter(marks),
+    )
+}
+
+/// Fails if `script` has no statement.
+fn check_layout(script: &str, variant: &Variant) -> Result<(), &'static str> {
     let is_statement = |line: &str| match variant.modifiers.is_one_line {
         true => !line.starts_with('#'),
         false => line.starts_with("> "),
@@ -289,7 +386,8 @@ fn session_outside_home(mut world: world::World) -> Session {
 fn run_on_executor(script: &str, modifiers: &Modifiers) -> Transcript {
     let mut db = TestDb::new();
     db.spill_threshold = modifiers.spills.then_some(300);
-    basalt_base::golden::run(script, Comparison::Exact, &mut |statement| {
+    let comparison = modifiers.buggify_seed.map_or(Comparison::Exact, |_| Comparison::Results);
+    basalt_base::golden::run(script, comparison, &mut |statement| {
         let (text, params) = statement.split_once("\\bind").unwrap_or((statement, ""));
         let params: Vec<&str> =
             params.split(',').map(str::trim).filter(|p| !p.is_empty()).collect();
@@ -324,7 +422,11 @@ fn one_line_result(session: &mut Session, line: &str) -> String {
         ["set ", "show ", "select "].iter().any(|word| line.to_ascii_lowercase().starts_with(word));
     let statement = if is_statement { line.to_owned() } else { format!("select {line}") };
     let mut message = BytesMut::new();
-    client::query(&mut message, &statement);
+    if session.prepares_statements && !statement.contains([';', '$']) {
+        client::extended_query(&mut message, &statement, &[]);
+    } else {
+        client::query(&mut message, &statement);
+    }
     let reply = match session.exchange(message) {
         ClientEvent::Reply(reply) => reply,
         other => panic!("{line}: {other:?}"),
