@@ -14,6 +14,7 @@
 //! parser, the binder and the write pipeline with the cluster, so only PostgreSQL finds their bugs.
 
 pub mod accepted;
+mod evidence;
 mod server;
 mod summary;
 
@@ -33,6 +34,8 @@ use basalt_sqlgen::schema::PRELUDE;
 
 use crate::oracle::postgres::Postgres;
 use crate::run::catch_panic;
+use accepted::{Evidence, Excuse};
+use evidence::Question;
 use server::{Deployment, Remote, Server, Simulated};
 pub use summary::Summary;
 
@@ -95,6 +98,7 @@ pub fn fuzz(input: &[u8]) {
 }
 
 /// One request of a run, and its result.
+#[derive(Clone)]
 struct Exchange {
     /// The index of the request's transaction in the program.
     transaction: usize,
@@ -114,6 +118,17 @@ pub struct Mismatch {
     /// The statements up to the mismatch as input for psql, with both replies in comments.
     pub script: String,
     transaction: usize,
+}
+
+/// A difference that is a [`Mismatch`] unless PostgreSQL gives the `evidence` for its `reason`.
+struct Doubt {
+    reason: &'static str,
+    evidence: Evidence,
+    /// The position of the exchange in the transcript.
+    position: usize,
+    expected: Reply,
+    mismatch: Mismatch,
+    has_diverged: bool,
 }
 
 /// The result of the comparison of one case.
@@ -179,7 +194,8 @@ impl Servers {
     /// Runs `case` on the cluster and replays it on the oracle, up to the first difference after
     /// which their contents may differ.
     pub fn compare(&self, case: &Case) -> Outcome {
-        probe::begin_run(self.canaries.clone(), None);
+        probe::begin_run(self.canaries.clone(), case.deployment.unlikely_paths(case.seed));
+        probe::exclude(basalt_scripted_host::is_disruptive);
         let transcript = record(case, || match self.instances.as_slice() {
             [] => Ok(Box::new(Simulated::start(&case.deployment)?)),
             urls => Ok(Box::new(Remote::new(urls, false, case))),
@@ -193,7 +209,13 @@ impl Servers {
                 Some(url) => Box::new(Remote::new(std::slice::from_ref(url), true, case)),
             };
             oracle.set_up(&Namespace::numbered(case.seed))?;
-            self.judge(case, &mut *oracle, transcript, &mut outcome)
+            let doubts = self.judge(case, &mut *oracle, &transcript, &mut outcome)?;
+            // An experiment needs the program's names, which this releases.
+            drop(oracle);
+            for doubt in doubts {
+                self.resolve(case, &transcript, doubt, &mut outcome);
+            }
+            Ok(())
         };
         if let Err(problem) = catch_panic(case.command(), judge).and_then(|result| result) {
             let symptom = summary::shape(&format!("{}: no reply: {problem}", self.oracle_name()));
@@ -204,31 +226,56 @@ impl Servers {
         outcome
     }
 
-    /// Replays `transcript` on `oracle`, and adds the results to `outcome`. Fails if the oracle
-    /// does not reply.
+    /// Adds `doubt` to `outcome`, as an accepted difference if there is evidence for its reason.
+    fn resolve(&self, case: &Case, transcript: &[Exchange], doubt: Doubt, outcome: &mut Outcome) {
+        let Doubt { reason, evidence, position, expected, mut mismatch, has_diverged } = doubt;
+        let Exchange { request, reply, .. } = &transcript[position];
+        let answer = match (&self.postgres, reply) {
+            (Some(url), Ok(actual)) => {
+                let (namespace, earlier) =
+                    (&Namespace::numbered(case.seed), &transcript[..position]);
+                let question =
+                    Question { namespace, earlier, request, expected: &expected, actual };
+                question.ask(&mut Remote::new(std::slice::from_ref(url), true, case), evidence)
+            }
+            _ => Ok(false),
+        };
+        if answer == Ok(true) {
+            outcome.accepted.push(reason);
+            return;
+        }
+        let failure = answer.err().map(|problem| format!(" ({problem})")).unwrap_or_default();
+        let _ = writeln!(mismatch.script, "-- no evidence{failure} for: {reason}");
+        outcome.diverged_at = has_diverged.then_some(mismatch.transaction).or(outcome.diverged_at);
+        outcome.mismatches.push(mismatch);
+    }
+
+    /// Replays `transcript` on `oracle`, and adds the results to `outcome`. Returns the differences
+    /// that need evidence. Fails if the oracle does not reply.
     fn judge(
         &self,
         case: &Case,
         oracle: &mut dyn Server,
-        transcript: Vec<Exchange>,
+        transcript: &[Exchange],
         outcome: &mut Outcome,
-    ) -> Result<(), String> {
+    ) -> Result<Vec<Doubt>, String> {
         let (name, deployment, mut script) = (self.oracle_name(), &case.deployment, String::new());
         let namespace = Namespace::numbered(case.seed);
-        for actual in transcript {
+        let mut doubts = Vec::new();
+        for (position, actual) in transcript.iter().enumerate() {
             let (request, transaction) = (&actual.request, actual.transaction);
             if actual.is_first {
                 oracle.connect()?;
             }
             let (expected, is_undone) =
-                oracle.as_client_of(request, &namespace, &mut |oracle| replay(oracle, &actual))?;
+                oracle.as_client_of(request, &namespace, &mut |oracle| replay(oracle, actual))?;
             let Some(difference) = self.difference(request, &expected, &actual.reply) else {
                 if !is_audit(case, transaction) {
                     let error = actual.reply.iter().filter(|reply| reply.error.is_some());
                     let _ = writeln!(script, "{request}");
                     script.extend(error.map(|reply| format!("-- {reply}\n")));
                 }
-                outcome.agreed.push(actual);
+                outcome.agreed.push(actual.clone());
                 continue;
             };
             let describe = |reply: Result<&Reply, &String>| match reply {
@@ -245,10 +292,8 @@ impl Servers {
                 |line: &str| line.contains(" references ") && line.contains(" not valid");
             let keys = if script.lines().any(is_unvalidated) { "with orphans" } else { "" };
             let source = format!("{role} {keys}\n{request}\n{}", definition_of(request, &script));
-            let has_diverged = !is_undone && !is_harmless(&expected, &actual);
-            if let Some(reason) = accepted::reason(&results, &source) {
-                outcome.accepted.push(reason);
-            } else {
+            let has_diverged = !is_undone && !is_harmless(&expected, actual);
+            let mismatch = || {
                 let Difference { expected, actual, .. } = &difference;
                 let script = format!(
                     "-- {deployment}\n{script}{request}\n-- {name}: {expected}\n-- Basalt: {actual}\n"
@@ -261,14 +306,31 @@ impl Servers {
                     _ if first == second => format!("{first} of {:.40}", request.text),
                     _ => format!("{name}: {first}; Basalt: {second}"),
                 });
-                outcome.mismatches.push(Mismatch { symptom, script, transaction });
-                outcome.diverged_at = has_diverged.then_some(transaction);
+                Mismatch { symptom, script, transaction }
+            };
+            match accepted::excuse(&results, &source) {
+                Some(Excuse { reason, evidence: None }) => outcome.accepted.push(reason),
+                Some(Excuse { reason, evidence: Some(evidence) }) => {
+                    let mismatch = mismatch();
+                    doubts.push(Doubt {
+                        reason,
+                        evidence,
+                        position,
+                        expected,
+                        mismatch,
+                        has_diverged,
+                    });
+                }
+                None => {
+                    outcome.mismatches.push(mismatch());
+                    outcome.diverged_at = has_diverged.then_some(transaction);
+                }
             }
             if has_diverged {
                 break;
             }
         }
-        Ok(())
+        Ok(doubts)
     }
 
     fn oracle_name(&self) -> &'static str {

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use basalt_core::ColdLimits;
-use basalt_core::runtime::probe;
+use basalt_core::runtime::{Rng, probe};
 use basalt_sqlgen::program::{Namespace, Purpose, Reply, Request};
 use basalt_sqlgen::rng::SeededRng;
 
@@ -96,6 +96,8 @@ pub struct Deployment {
     /// Whether queries spill, and cold tables are flushed, after a few kilobytes.
     spills: bool,
     uses_extended_protocol: bool,
+    /// Whether `buggify!` sites fire and knobs are drawn.
+    takes_unlikely_paths: bool,
     /// The seed of the instances, and of the choice among them.
     seed: u64,
 }
@@ -103,14 +105,21 @@ pub struct Deployment {
 impl Deployment {
     pub fn generate(rng: &mut SeededRng) -> Deployment {
         let sizes = [8 << rng.below(4), rng.between(2, 16), rng.between(2, 16)];
-        Deployment {
+        let deployment = Deployment {
             instances: *rng.pick(&[1, 2, 2, 3, 3]),
             has_home: rng.percent(50),
             sizes: rng.percent(60).then_some(sizes),
             spills: rng.percent(40),
             uses_extended_protocol: rng.percent(50),
+            takes_unlikely_paths: false,
             seed: rng.below(256) as u64,
-        }
+        };
+        Deployment { takes_unlikely_paths: !deployment.seed.is_multiple_of(5), ..deployment }
+    }
+
+    /// Returns the generator that selects the unlikely paths of the case `case_seed`, if any.
+    pub fn unlikely_paths(self, case_seed: u64) -> Option<Rng> {
+        self.takes_unlikely_paths.then(|| Rng::from_u64(case_seed).fork(&self.seed.to_string()))
     }
 
     /// Returns the simplest deployment that has the same catalog.
@@ -120,6 +129,7 @@ impl Deployment {
             sizes: None,
             spills: false,
             uses_extended_protocol: false,
+            takes_unlikely_paths: false,
             ..self
         }
     }
@@ -132,6 +142,7 @@ impl Display for Deployment {
         if let Some([slice, entry, page]) = self.sizes {
             write!(f, ", rows per slice: {slice}, per entry: {entry}, per page: {page}")?;
         }
+        f.write_str(if self.takes_unlikely_paths { ", unlikely paths" } else { "" })?;
         f.write_str(if self.spills { ", early spills" } else { "" })?;
         f.write_str(if self.uses_extended_protocol { ", extended protocol" } else { "" })
     }
