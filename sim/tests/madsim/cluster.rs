@@ -1,14 +1,17 @@
-//! A cluster of six madsim nodes with one instance each, and the controls to kill, restart and
-//! partition them.
+//! A cluster of six instances, and the controls to kill, restart and partition them.
+//!
+//! Either each instance has its own madsim node, or the two of each data center share one process.
+//! They then have mailboxes, common links to other processes and a common port, and fail together.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_core::runtime::Rng;
+use basalt_core::runtime::{PeerAddr, Rng};
 use basalt_core::{Instance, Limits, Times};
 use basalt_net::Neighbors;
 use basalt_net::reactor::{self, Config};
+use basalt_net::shared_port::SharedPorts;
 use basalt_sim::disk::{Disk, NameSurvival, PowerLoss, TailLoss, TornWrite, WriteSurvival};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -28,44 +31,61 @@ const CONNECTIONS_MAX: usize = 100;
 /// The cluster under test.
 pub struct Cluster {
     pub machines: Vec<Arc<Machine>>,
-    nodes: Vec<NodeId>,
+    /// The madsim node of each process.
+    processes: Vec<NodeId>,
 }
 
 impl Cluster {
-    /// Starts the bootstrap instance, and then the others at short intervals.
-    pub async fn start(rng: &mut Rng) -> Cluster {
-        let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new() };
-        for number in 1..=NODES {
-            let (name, ip) = (format!("n{number}"), format!("10.0.0.{number}"));
+    /// Starts the bootstrap process, and then the others at short intervals. Each has
+    /// `instances_per_process` instances, which is 1 or 2.
+    pub async fn start(instances_per_process: usize, rng: &mut Rng) -> Cluster {
+        let count = NODES / instances_per_process;
+        let clocks: Vec<_> = (0..count).map(|_| Duration::from_millis(rng.below(200))).collect();
+        let machine = |node: usize| {
+            let (name, ip) = (format!("n{}", node + 1), format!("10.0.0.{}", node % count + 1));
             let disk = Disk::new(rng.fork(&format!("disk/{name}")));
-            let clock_ahead = Duration::from_millis(rng.below(200));
-            let machine = Arc::new(Machine::new(name, ip, clock_ahead, disk));
-            let process = machine.clone();
+            let mut machine = Machine::new(name, ip, clocks[node % count], disk);
+            machine.position = (node / count) as u16;
+            Arc::new(machine)
+        };
+        let (machines, mut processes) = (Vec::from_iter((0..NODES).map(machine)), Vec::new());
+        for process in 0..count {
+            let own: Vec<_> = machines.iter().skip(process).step_by(count).cloned().collect();
             let node = Handle::current()
                 .create_node()
-                .name(machine.name.clone())
-                .ip(machine.ip.parse().expect("a valid IP address"))
-                .init(move || run(process.clone(), (number - 1) % DCS))
+                .name(own[0].name.clone())
+                .ip(own[0].ip.parse().expect("a valid IP address"))
+                .init(move || run_process(own.clone(), process % DCS))
                 .build();
-            cluster.nodes.push(node.id());
-            cluster.machines.push(machine);
+            processes.push(node.id());
             sleep(Duration::from_millis(20)).await;
         }
-        cluster
+        Cluster { machines, processes }
     }
 
-    /// Kills the process on `node`. If `power_loss` is set, the disk also loses unsynced changes.
+    /// Returns the number of the process that runs the instance `node`.
+    pub fn process_of(&self, node: usize) -> usize {
+        node % self.processes.len()
+    }
+
+    fn id_of(&self, node: usize) -> NodeId {
+        self.processes[self.process_of(node)]
+    }
+
+    /// Kills the process of `node`. If `power_loss` is set, its disks also lose unsynced changes.
     pub fn kill(&self, node: usize, power_loss: Option<PowerLoss>) {
-        Handle::current().kill(self.nodes[node]);
-        let mut disk = self.machines[node].disk();
-        match power_loss {
-            None => disk.process_died(),
-            Some(loss) => disk.power_failed(loss),
+        Handle::current().kill(self.id_of(node));
+        let machines = self.machines.iter().skip(self.process_of(node));
+        for machine in machines.step_by(self.processes.len()) {
+            match power_loss {
+                None => machine.disk().process_died(),
+                Some(loss) => machine.disk().power_failed(loss),
+            }
         }
     }
 
     pub fn restart(&self, node: usize) {
-        Handle::current().restart(self.nodes[node]);
+        Handle::current().restart(self.id_of(node));
     }
 
     /// Blocks the traffic from machine `node` if `outgoing` is set, and the traffic to it if
@@ -73,24 +93,24 @@ impl Cluster {
     pub fn isolate(&self, node: usize, outgoing: bool, incoming: bool) {
         let network = NetSim::current();
         if outgoing {
-            network.clog_node_out(self.nodes[node]);
+            network.clog_node_out(self.id_of(node));
         }
         if incoming {
-            network.clog_node_in(self.nodes[node]);
+            network.clog_node_in(self.id_of(node));
         }
     }
 
     pub fn unisolate(&self, node: usize) {
-        NetSim::current().unclog_node(self.nodes[node]);
+        NetSim::current().unclog_node(self.id_of(node));
     }
 
     /// Blocks the traffic from one machine to another.
     pub fn cut_link(&self, from: usize, to: usize) {
-        NetSim::current().clog_link(self.nodes[from], self.nodes[to]);
+        NetSim::current().clog_link(self.id_of(from), self.id_of(to));
     }
 
     pub fn restore_link(&self, from: usize, to: usize) {
-        NetSim::current().unclog_link(self.nodes[from], self.nodes[to]);
+        NetSim::current().unclog_link(self.id_of(from), self.id_of(to));
     }
 
     /// Describes a process that stopped by itself and the reason, or returns `None` if none has.
@@ -112,15 +132,35 @@ pub fn generate_power_loss(rng: &mut Rng) -> PowerLoss {
     }
 }
 
-/// Runs one process: an instance inside the production reactor.
-async fn run(machine: Arc<Machine>, dc: usize) {
-    let config = Config {
-        http_listen: Some(machine.http_address()),
-        ..reactor_config(&machine, CONNECTIONS_MAX)
-    };
+/// Runs one process: the instances of `machines`, each inside the production reactor.
+async fn run_process(machines: Vec<Arc<Machine>>, dc: usize) {
+    let addresses = Vec::from_iter(machines.iter().map(|own| PeerAddr::new(own.peer_address())));
+    let first = &machines[0];
+    for (machine, neighbors) in machines.iter().zip(Neighbors::connect(&addresses)) {
+        let shared_ports = (machines.len() > 1).then(|| SharedPorts {
+            pg: first.pg_address(),
+            http: first.http_address(),
+            peer: first.peer_address(),
+            predecessors: addresses[..machine.position.into()].to_vec(),
+        });
+        let http_listen = Some(machine.http_address());
+        let config =
+            Config { http_listen, shared_ports, ..reactor_config(machine, CONNECTIONS_MAX) };
+        madsim::task::spawn_local(run_instance(machine.clone(), dc, config, neighbors));
+    }
+    // madsim ends the process together with this task.
+    std::future::pending::<()>().await;
+}
+
+async fn run_instance(
+    machine: Arc<Machine>,
+    dc: usize,
+    config: Config,
+    neighbors: Neighbors<<Instance as basalt_net::Machine>::Msg>,
+) {
     let instance = instance_config(&machine, dc);
     let platform = SimPlatform::new(machine.clone());
-    let outcome = reactor::run(platform, config, Neighbors::none(), |bound, seed| {
+    let outcome = reactor::run(platform, config, neighbors, |bound, seed| {
         assert_eq!(bound.advertise.0.as_ref(), instance.address, "the address bound");
         Instance::new(instance, seed)
     });

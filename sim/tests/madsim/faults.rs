@@ -139,24 +139,28 @@ pub async fn inject(cluster: &Cluster, faults: &[Fault]) -> usize {
     killed
 }
 
-/// Starts a fault and returns whether it killed a process. `down` tracks which instances have been
+/// Starts a fault and returns whether it killed a process. `down` tracks which processes have been
 /// killed, so that none is killed twice.
 fn begin(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) -> bool {
     match kind {
-        MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. } if down[node] => {}
+        MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. }
+            if down[cluster.process_of(node)] => {}
         MadsimFaultKind::Kill { node } => {
             cluster.kill(node, None);
-            down[node] = true;
+            down[cluster.process_of(node)] = true;
             return true;
         }
         MadsimFaultKind::PowerLoss { node, loss } => {
             cluster.kill(node, Some(loss));
-            down[node] = true;
+            down[cluster.process_of(node)] = true;
             return true;
         }
         MadsimFaultKind::Isolate { node, outgoing, incoming } => {
             cluster.isolate(node, outgoing, incoming)
         }
+        // The instances of one process have no link to cut.
+        MadsimFaultKind::Cut { between: (one, other), .. }
+            if cluster.process_of(one) == cluster.process_of(other) => {}
         MadsimFaultKind::Cut { between: (one, other), one_way } => {
             cluster.cut_link(one, other);
             if !one_way {
@@ -175,7 +179,7 @@ fn begin(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) -> 
 fn end(cluster: &Cluster, kind: MadsimFaultKind, down: &mut [bool; NODES]) {
     match kind {
         MadsimFaultKind::Kill { node } | MadsimFaultKind::PowerLoss { node, .. } => {
-            if std::mem::take(&mut down[node]) {
+            if std::mem::take(&mut down[cluster.process_of(node)]) {
                 cluster.restart(node);
             }
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use basalt_core::runtime::{Mono, Now, Wall};
 use basalt_net::platform::{Endpoint, Listener, Platform};
+use basalt_net::shared_port::DetachedSocket;
 use basalt_net::{Doorbell, Secrets, StartError};
 use basalt_sim::disk::Disk;
 use madsim::net::TcpListener;
@@ -20,10 +21,12 @@ use crate::socket::{self, SimReader, SimWriter};
 /// The TCP port that replaces the admin console's Unix socket, which madsim does not support.
 const ADMIN_PORT: u16 = 1_001;
 
-/// The state of a machine that outlives its processes.
+/// The state of an instance's machine that outlives its processes. Each instance has its own disk.
 pub struct Machine {
     pub name: String,
     pub ip: String,
+    /// The position of the instance in its process, which is added to each of its ports.
+    pub position: u16,
     /// The offset by which the machine's wall clock is ahead.
     pub clock_ahead: Duration,
     disk: Mutex<Disk>,
@@ -33,23 +36,28 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(name: String, ip: String, clock_ahead: Duration, disk: Disk) -> Machine {
-        Machine { name, ip, clock_ahead, disk: Mutex::new(disk), ended: Mutex::new(None) }
+        let (disk, ended) = (Mutex::new(disk), Mutex::new(None));
+        Machine { name, ip, position: 0, clock_ahead, disk, ended }
+    }
+
+    fn address(&self, first_port: u16) -> String {
+        format!("{}:{}", self.ip, first_port + self.position)
     }
 
     pub fn peer_address(&self) -> String {
-        format!("{}:3301", self.ip)
+        self.address(3301)
     }
 
     pub fn pg_address(&self) -> String {
-        format!("{}:4327", self.ip)
+        self.address(4327)
     }
 
     pub fn http_address(&self) -> String {
-        format!("{}:5327", self.ip)
+        self.address(5327)
     }
 
     pub fn admin_address(&self) -> String {
-        format!("{}:{ADMIN_PORT}", self.ip)
+        self.address(ADMIN_PORT)
     }
 
     pub fn disk(&self) -> MutexGuard<'_, Disk> {
@@ -123,6 +131,18 @@ impl Platform for SimPlatform {
 
     async fn connect(&self, address: &str) -> io::Result<(SimReader, SimWriter)> {
         socket::connect(address).await
+    }
+
+    fn detach(
+        &self,
+        reader: SimReader,
+        writer: SimWriter,
+    ) -> Result<DetachedSocket, (SimReader, SimWriter)> {
+        Ok(socket::detach(reader, writer))
+    }
+
+    fn attach(&self, socket: DetachedSocket) -> io::Result<(SimReader, SimWriter)> {
+        Ok(socket::attach(socket))
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -19,6 +19,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use basalt_net::platform::{Reader, Writer};
+use basalt_net::shared_port::DetachedSocket;
 use madsim::net::TcpStream;
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::{Sleep, sleep, timeout};
@@ -60,6 +61,30 @@ pub fn split(stream: TcpStream) -> (SimReader, SimWriter) {
     let stream = Rc::new(RefCell::new(stream));
     let reader = SimReader { stream: stream.clone(), header: Vec::new(), left: 0, ended: false };
     (reader, SimWriter { stream, stalled: None, ended: false })
+}
+
+/// A connection on its way to another instance, with the position of its reader.
+struct Detached {
+    stream: TcpStream,
+    header: Vec<u8>,
+    left: usize,
+    ended: bool,
+}
+
+pub fn detach(reader: SimReader, mut writer: SimWriter) -> DetachedSocket {
+    // A writer that has ended sends nothing when it is dropped.
+    writer.ended = true;
+    drop(writer);
+    let SimReader { stream, header, left, ended } = reader;
+    let stream = Rc::into_inner(stream).expect("the halves belong together").into_inner();
+    Box::new(Detached { stream, header, left, ended })
+}
+
+pub fn attach(socket: DetachedSocket) -> (SimReader, SimWriter) {
+    let detached = socket.downcast::<Detached>().expect("this platform has detached the socket");
+    let Detached { stream, header, left, ended } = *detached;
+    let (reader, writer) = split(stream);
+    (SimReader { header, left, ended, ..reader }, writer)
 }
 
 impl SimReader {

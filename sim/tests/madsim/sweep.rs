@@ -141,7 +141,8 @@ async fn run(seed: u64, with_faults: bool) -> (Verdict, History) {
     let network = NetSim::current();
     network.set_ip(madsim::plugin::node(), "10.0.0.100".parse().unwrap());
     faults::reset_network();
-    let cluster = Cluster::start(&mut root.fork("cluster")).await;
+    let instances_per_process = 1 + (seed % 2) as usize;
+    let cluster = Cluster::start(instances_per_process, &mut root.fork("cluster")).await;
     let pool = ClientPool::new(&cluster.machines);
     let generated = || faults::generate(&mut root.fork("faults"));
     let faults = if with_faults { generated() } else { Vec::new() };
