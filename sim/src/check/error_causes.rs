@@ -420,12 +420,15 @@ impl ErrorCauses {
             || request.op.is_none() && self.requests.iter().any(sets_timeout)
     }
 
-    /// Returns whether the client of `request` has assumed a role other than the superuser.
+    /// Returns whether the client of `request` has a role other than the superuser. A client that
+    /// logs in as one also takes it as its `application_name`.
     fn has_role(&self, request: &RequestRecord) -> bool {
         self.requests.iter().any(|own| {
             own.client == request.client
                 && own.from_ns <= request.until_ns
-                && ["role app", "authorization app"].iter().any(|words| own.text.contains(words))
+                && ["role app", "authorization app", "application_name = app"]
+                    .iter()
+                    .any(|words| own.text.contains(words))
         })
     }
 

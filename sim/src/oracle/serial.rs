@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use basalt_core::config::InitialLocale;
 use basalt_core::types::quote_literal;
-use basalt_sqlgen::program::concurrent::{IN_TIER, TENANT, Workload};
+use basalt_sqlgen::program::concurrent::{IN_TIER, Workload, tenant_role};
 use basalt_sqlgen::program::{Difference, Reply, Request, ResultSet};
 
 use super::Reference;
@@ -137,7 +137,7 @@ impl Search<'_> {
             self.reference.execute(state)?;
         }
         if execution.is_tenant {
-            self.reference.execute(&format!("set role {TENANT}"))?;
+            self.reference.execute(&format!("set role {}", tenant_role(execution.client)))?;
         }
         let (mut mismatch, mut has_committed) = (None, false);
         for (request, actual) in &execution.steps {

@@ -67,6 +67,8 @@ pub struct Session {
     pub namespace: Namespace,
     /// The statement that runs first on each connection.
     pub setup: Request,
+    /// The role and the password for logins over TCP, or `None` to use the admin socket.
+    pub login: Option<(String, &'static str)>,
     /// The number of the HTTP request whose response is awaited. Other responses are late.
     awaited_http: u32,
     /// The only instance to connect to, or `None` for any.
@@ -112,6 +114,7 @@ impl Session {
             workload,
             block_start_ns: None,
             last_answered_ns: 0,
+            login: None,
             awaited_http: 0,
             namespace,
             pinned_node: None,
@@ -450,8 +453,12 @@ impl Session {
     }
 
     async fn try_connect(&mut self, node: u16) -> Result<bool, Problem> {
-        let login = Login { user: "admin", database: "basalt", password: None, nonce: "" };
-        if !self.dial(node, false).await || self.log_in(login, self.settings).await? != Ok(true) {
+        let (user, password) = self.login.clone().unzip();
+        let user = user.as_deref().unwrap_or("admin");
+        let login = Login { user, database: "basalt", password, nonce: "n" };
+        if !self.dial(node, password.is_some()).await
+            || self.log_in(login, self.settings).await? != Ok(true)
+        {
             return Ok(false);
         }
         Ok(self.send(&self.setup.clone()).await?.is_ok_and(|reply| reply.error.is_none()))

@@ -21,8 +21,10 @@ use crate::rng::SeededRng;
 
 /// The clause that places a table in the second tier, which only a cluster with tiers has.
 pub const IN_TIER: &str = " in tier cold";
-/// The role to which the policies apply.
-pub const TENANT: &str = "app_tenant";
+/// The login roles to which the policies apply. The second can neither update nor delete rows.
+const TENANTS: [&str; 2] = ["app_tenant", "app_clerk"];
+/// The password of both roles.
+pub const TENANT_PASSWORD: &str = "Tenant-word1";
 /// The choices for the number of ledger rows that the clients write.
 const ACCOUNTS: [usize; 4] = [3, 4, 6, 6];
 /// The percentage of workloads that consist mostly of a few templates, and the factor by which they
@@ -56,10 +58,16 @@ pub struct Workload {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Client {
-    /// Whether the client has the role [`TENANT`].
+    /// Whether the client logs in as its [`tenant_role`] instead of the superuser.
     pub is_tenant: bool,
     pub is_read_committed: bool,
     pub transactions: Vec<Transaction>,
+}
+
+/// Returns the role of the tenant that is the client `number`. Tenants with different privileges
+/// send the same texts, so they would notice a cached plan that keeps the privileges of another.
+pub fn tenant_role(number: usize) -> &'static str {
+    TENANTS[number % TENANTS.len()]
 }
 
 /// Generates the tables, and `length` transactions for each of `clients`.

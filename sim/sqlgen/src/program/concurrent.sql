@@ -51,8 +51,10 @@ create procedure retry(payer int4, payee int4) language plpgsql set search_path 
 create procedure commit_transfer(payer int4, payee int4) language plpgsql as $$ begin
     update $LEDGER set balance = 0 where id = payee; rollback;
     perform transfer(payer, payee, 1); commit; end $$
-create role app_tenant
+create role app_tenant login password 'Tenant-word1'
+create role app_clerk login password 'Tenant-word1'
 grant all on all tables in schema app_main to app_tenant
+grant select, insert on all tables in schema app_main to app_clerk
 
 -- If event triggers are not atomic with their schema change, a row remains in `open_commands`.
 --: ledger-feature maintenance

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use basalt_core::runtime::Rng;
-use basalt_sqlgen::program::concurrent::{self, TENANT};
+use basalt_sqlgen::program::concurrent::{self, TENANT_PASSWORD, tenant_role};
 use basalt_sqlgen::program::{
     Ending, Kind, Purpose, Reply, Request, Requests, Statement, Step, Transaction,
 };
@@ -50,10 +50,12 @@ pub fn clients(plan: &Plan, history: &Rc<RefCell<Vec<Execution>>>, rng: &Rng) ->
                 plan.chaos_ms * 1_000_000 / if plan.is_dense() { 1_200 } else { 300 };
             session.prepared = (session.rng.below(3) != 0).then(Default::default);
             let level = if client.is_read_committed { "read committed" } else { "serializable" };
-            let role = if client.is_tenant { TENANT } else { "none" };
+            let role = if client.is_tenant { tenant_role(number) } else { "admin" };
+            session.login =
+                client.is_tenant.then(|| (namespace().request(role).text, TENANT_PASSWORD));
             let setup = namespace().request(&format!(
                 "set search_path = app_main; set default_transaction_isolation = '{level}'; \
-                 set role {role}"
+                 set application_name = {role}"
             ));
             session.setup = session.request(&setup.text);
             // A snapshot that exists on only one follower cannot serve the function of a policy.
