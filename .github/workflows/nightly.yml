@@ -142,16 +142,7 @@ jobs:
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
-      - run: |
-          rustup toolchain install nightly --profile minimal
-          cargo install --locked cargo-fuzz
-      - run: |
-          status=0
-          for target in $(cargo fuzz list); do
-            cargo +nightly fuzz run --sanitizer none "$target" -- \
-                -max_total_time=600 -max_len=1024 -timeout=300 -rss_limit_mb=4096 || status=1
-          done
-          exit $status
+      - run: fuzz/run 600
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

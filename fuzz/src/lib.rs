@@ -2,7 +2,7 @@
 //!
 //! A target is a function that takes bytes and panics if a property is violated. The common
 //! properties are that input from a client, peer or disk yields a value or an error but never a
-//! panic, and that decoded values round-trip. The libFuzzer entry points are in `fuzz_targets/`.
+//! panic, and that decoded values round-trip. The libFuzzer entry point is in `driver/`.
 //!
 //! | target | input | property |
 //! |---|---|---|
@@ -19,20 +19,14 @@
 //! | [`values`] | a type and an input string | the text and binary formats round-trip |
 //!
 //! ```text
-//! cd fuzz                                                          # needs nightly and cargo-fuzz
-//! cargo +nightly fuzz build --sanitizer none
-//! mkdir -p /tmp/wal                                                # receives new corpus entries
-//! cargo +nightly fuzz run --sanitizer none wal /tmp/wal corpus/wal -- \
-//!     -runs=1000000 -max_len=2048 -timeout=10 -rss_limit_mb=2048 -print_funcs=0
-//! cargo +nightly fuzz run --sanitizer none wal artifacts/wal/…     # reproduces one input
-//! cargo +nightly fuzz run --sanitizer none cluster -- -timeout=300 -rss_limit_mb=4096
-//! cargo run --bin wal                                              # writes the seed corpus
+//! fuzz/run 600                  # ten minutes for each target
+//! fuzz/run 60 wal codec
+//! BASALT_FUZZ_TARGET=wal cargo run -p basalt-fuzz-driver -- fuzz/artifacts/wal-…
+//! WRITE_SEEDS=1 cargo test -p basalt-tests --lib seeds     # writes the seed corpus
 //! ```
 //!
-//! AddressSanitizer is disabled because the code has no `unsafe` and would run five times slower.
-//! Use `-max_len=120` for `values`, 160 for `sql_tree`, 300 for `sql_text` and `keys`, and 1024 for
-//! the others. `cargo test -p basalt-tests` runs the corpus and a few thousand mutations of it on
-//! stable Rust, without libFuzzer.
+//! `cargo test -p basalt-tests` runs the corpus and a few thousand mutations of it, without
+//! libFuzzer.
 //!
 //! Checksums would keep the fuzzer from reaching the code that they protect, so an input can set a
 //! flag that makes the target recompute them first. Inputs that once caused a failure stay in the
@@ -102,19 +96,4 @@ pub fn write_seeds(target: &str, seeds: &Seeds) -> std::io::Result<()> {
         std::fs::write(folder.join(name), bytes)?;
     }
     Ok(())
-}
-
-/// Defines a target's binary: a libFuzzer entry point under `cargo fuzz`, and otherwise a `main`
-/// that writes the seed corpus.
-#[macro_export]
-macro_rules! target {
-    ($run:path, $seeds:path) => {
-        #[cfg(fuzzing)]
-        libfuzzer_sys::fuzz_target!(|data: &[u8]| $run(data));
-
-        #[cfg(not(fuzzing))]
-        fn main() -> std::io::Result<()> {
-            $crate::write_seeds(env!("CARGO_BIN_NAME"), &$seeds())
-        }
-    };
 }

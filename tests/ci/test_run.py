@@ -19,9 +19,9 @@ echo "$command" >> "$CALLS"
 [ "$command" != "$PLANTED" ] || [ -n "$OUTPUT" ] || exit 1
 [ "$command" != "$PLANTED" ] || echo "$OUTPUT"
 """
-IN_TREE = "tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
+IN_TREE = "fuzz/run tests/python tests/pytest target/debug/basalt-sim target/debug/basalt-jepsen"
 ON_PATH = """cargo psql initdb pgbench curl openssl valgrind age systemd-analyze ps
-    slapd chromium promtool git tar faketime strace javac checkstyle shellcheck"""
+    slapd chromium promtool git tar faketime strace javac checkstyle shellcheck c++"""
 # The start of each command that a script must run.
 CHECKS = {
     "run": [
@@ -43,7 +43,7 @@ CHECKS = {
         "pytest tests/docs tests/ci",
         "basalt-jepsen test",
     ],
-    "nightly": ["pytest -m optional --require=all", "basalt-jepsen test"],
+    "nightly": ["pytest -m optional --require=all", "basalt-jepsen test", "run 60"],
 }
 
 
