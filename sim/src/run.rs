@@ -77,7 +77,7 @@ fn run_and_check<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[C
     }
     verdict.outage_ns =
         site_outage::measure(plan, &verdict.history, &verdict.pinned_clients, chaos_start_ns);
-    verdict.failure = verdict.failure.or_else(|| site_outage::check(plan, verdict.outage_ns?));
+    verdict.failure = verdict.failure.or_else(|| site_outage::check(verdict.outage_ns?));
     verdict.marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
     check_programs(plan, &mut verdict, last_migration_ns);

@@ -124,6 +124,9 @@ fn register(
 ) -> Caller {
     let (id, may_defer) = (request.id, request.kind.response_may_be_deferred());
     let (key, interrupt) = state.rpc.inflight.begin(&address, id, state.env.now.mono, waker);
+    if request.kind.is_for_follower() {
+        state.rpc.inflight.hasten_keepalive(&key, state.env.now.mono);
+    }
     Caller { address, id, key, interrupt, may_defer }
 }
 

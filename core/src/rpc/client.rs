@@ -29,8 +29,10 @@ const RETRY_MAX: Duration = Duration::from_millis(320);
 /// How long to wait for the response to a canceled request. A stopping instance waits slightly
 /// longer than this for the statements that it has interrupted.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long to wait for a follower's response or its first keepalive, which takes up to two
-/// keepalive intervals.
+/// How long a read waits for a follower's response or its first keepalive. That is sent after at
+/// most 300 ms, and the round trip between data centers can take 250 ms.
+const FOLLOWER_READ_TIMEOUT: Duration = Duration::from_millis(600);
+/// The same for other requests, whose first keepalive takes up to two regular intervals.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Sends a request to the leader of `group`, following redirects and retrying whenever the request
@@ -263,7 +265,8 @@ pub async fn call_follower(
 ) -> Option<ResponseKind> {
     let (own_id, handler, deadline) = {
         let state = instance.borrow();
-        let timeout = FOLLOWER_TIMEOUT.min(state.env.config.times.leader_wait_timeout);
+        let timeout = if kind.is_for_follower() { FOLLOWER_READ_TIMEOUT } else { FOLLOWER_TIMEOUT };
+        let timeout = timeout.min(state.env.config.times.leader_wait_timeout);
         (state.env.instance_id(), state.handler, state.env.now.mono + timeout)
     };
     let outcome = if to == own_id {

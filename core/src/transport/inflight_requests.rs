@@ -21,12 +21,16 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without a response or keepalive after which a request was probably lost. The first
 /// keepalive takes up to two intervals.
 pub const KEEPALIVE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
+/// The time after which a read on a follower gets its first keepalive. Its caller can turn to
+/// another replica, and therefore does not wait long for a response that may have been lost.
+const FOLLOWER_KEEPALIVE_DELAY: Duration = Duration::from_millis(150);
 
 #[derive(Debug)]
 struct InflightRequest {
     from: PeerAddr,
     id: u64,
-    since: Mono,
+    /// The time from which the request gets keepalives.
+    keepalives_from: Mono,
     interrupt: Rc<Interrupt>,
     /// Wakes the task that executes the request. `None` if there is no task, or once the request
     /// has been interrupted.
@@ -87,9 +91,16 @@ impl InflightRequests {
         if self.running.is_empty() {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
-        let from = from.clone();
-        let running = InflightRequest { from, id, since: now, interrupt: interrupt.clone(), waker };
+        let (from, keepalives_from) = (from.clone(), now + KEEPALIVE_INTERVAL);
+        let running = InflightRequest { from, id, keepalives_from, interrupt: interrupt.clone(), waker };
         (InflightKey(self.running.insert(running)), interrupt)
+    }
+
+    /// Brings the first keepalive of a read on this follower forward. The read has begun at `now`.
+    pub fn hasten_keepalive(&mut self, key: &InflightKey, now: Mono) {
+        let due = now + FOLLOWER_KEEPALIVE_DELAY;
+        self.running[key.0].keepalives_from = due;
+        self.next_keepalive = self.next_keepalive.min(due);
     }
 
     /// Returns whether no requests are being executed.
@@ -131,8 +142,12 @@ impl InflightRequests {
         if now < self.next_wake() {
             return Vec::new();
         }
-        self.next_keepalive = now + KEEPALIVE_INTERVAL;
-        let old = self.running.iter().filter(|(_, r)| r.since + KEEPALIVE_INTERVAL <= now);
+        // A hastened keepalive that is not due yet must not wait for the next regular round.
+        let is_soon = |from: &Mono| now < *from && *from <= now + FOLLOWER_KEEPALIVE_DELAY;
+        let has_soon = self.running.iter().any(|(_, running)| is_soon(&running.keepalives_from));
+        self.next_keepalive =
+            now + if has_soon { FOLLOWER_KEEPALIVE_DELAY } else { KEEPALIVE_INTERVAL };
+        let old = self.running.iter().filter(|(_, running)| running.keepalives_from <= now);
         old.map(|(_, running)| (running.from.clone(), running.id)).collect()
     }
 

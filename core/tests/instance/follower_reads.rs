@@ -711,3 +711,24 @@ fn snapshot_is_taken_again_if_a_table_changes_between_its_two_steps() {
     assert!(response.contains("SELECT 1"), "{response:?}");
     reader.expect(&mut world, "select 'n', sum(v) from t", "n60");
 }
+
+#[test]
+fn read_whose_response_is_lost_ends_within_a_second() {
+    let (mut world, [first, second, on_leader]) = one_set();
+    on_leader.expect(&mut world, "set read_preference = replica", "SET");
+    on_leader.expect(&mut world, SUM, "SELECT 1");
+    let served = |world: &World| -> u64 {
+        [first, second].map(|follower| metrics(world, follower.at).follower_reads).iter().sum()
+    };
+    let before = served(&world);
+    for follower in [first, second] {
+        world.nodes[follower.at].drops_outgoing = |body| matches!(body, Body::Response(_));
+    }
+    let began = world.now;
+    on_leader.send(&mut world, SUM);
+    world.run(Duration::from_millis(50));
+    assert!(served(&world) > before && !on_leader.is_ready(&world));
+    (0..3).for_each(|at| world.nodes[at].drops_outgoing = |_| false);
+    assert!(on_leader.wait(&mut world).contains("SELECT 1"));
+    assert!(world.now - began < 1_000 * MS, "{} ms", (world.now - began) / MS);
+}

@@ -1,15 +1,12 @@
 //! Measures how long the failure of a whole site interrupts the clients of the other sites.
 
 use super::{Check, Failure};
-use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::Plan;
 use crate::workload::{History, Outcome};
 
 /// The longest outage that the loss of a site may cause.
 const OUTAGE_NS_MAX: u64 = 1_000_000_000;
-/// The documented time after which a read gives up on a follower that stays reachable.
-const LOST_RESPONSE_NS: u64 = 2_500_000_000;
 
 /// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None`
 /// if `plan` loses no site or then refuses writes. `probes` are the IDs of the probes. Only the
@@ -30,13 +27,8 @@ pub fn measure(plan: &Plan, history: &History, probes: &[u16], chaos_start_ns: u
     probes.iter().copied().map(longest_wait).max()
 }
 
-/// Returns a failure if an outage of `outage_ns` is too long for `plan`.
-pub fn check(plan: &Plan, outage_ns: u64) -> Option<Failure> {
-    // The cut can drop a follower's response, and a follower with a stalled disk stays reachable.
-    let kinds = plan.faults.iter().map(|fault| fault.kind);
-    let may_lose_response =
-        plan.has(Feature::FollowerReads) && kinds.eq([FaultKind::DiskStall, FaultKind::NetOneWay]);
-    let bound_ns = OUTAGE_NS_MAX + if may_lose_response { LOST_RESPONSE_NS } else { 0 };
+/// Returns a failure if an outage of `outage_ns` is too long.
+pub fn check(outage_ns: u64) -> Option<Failure> {
     let message = format!("the loss of one site caused an outage of {} ms", outage_ns / 1_000_000);
-    (outage_ns > bound_ns).then(|| Failure::new(Check::ResponseTime, message))
+    (outage_ns > OUTAGE_NS_MAX).then(|| Failure::new(Check::ResponseTime, message))
 }
