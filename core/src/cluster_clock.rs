@@ -53,6 +53,16 @@ pub struct ClockReading {
     pub cluster_epoch: Option<i64>,
 }
 
+impl ClockReading {
+    /// Returns whether one process has taken this reading before `other`. A restart can set the
+    /// monotonic clock back too, but then moves the epoch ahead.
+    pub fn precedes(self, other: ClockReading) -> bool {
+        self.mono_us < other.mono_us
+            && self.local_epoch.abs_diff(other.local_epoch)
+                < self.mono_us.abs_diff(other.mono_us).min(CLOCK_TOLERANCE_US)
+    }
+}
+
 /// The cluster's time for the instance that has sent a reading with `local_epoch`. It is relative
 /// to that instance's monotonic clock, so a delay of the message does not affect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use basalt_cluster::load::ReplicasetLoad;
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
-use crate::cluster_clock::ClockSamples;
+use crate::cluster_clock::{ClockReading, ClockSamples};
 use crate::message::{GroupReport, Report};
 
 /// The governor's view of the cluster during one term of the ring leader.
@@ -23,6 +23,8 @@ pub struct GovernorState {
     /// governor plans from these. After the leader has stepped down or stalled, the status names no
     /// leader, and its schema version follows the reports of any member.
     groups: BTreeMap<GroupId, (Term, ObservedGroup)>,
+    /// The groups whose leaders have yielded to a candidate within [`ELECTION_GRACE`], and when.
+    elections: BTreeMap<GroupId, Mono>,
     /// Recent samples of each group's commit index, for measuring lag.
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     /// The progress of each leaving replica set that still has buckets.
@@ -72,6 +74,10 @@ const LAG_GRACE: Duration = Duration::from_millis(250);
 /// The gap between reports, in multiples of [`LAG_GRACE`], after which the samples are discarded as
 /// too old.
 const SAMPLE_GAP_MAX: u32 = 4;
+
+/// How long a group may lack a leader without an alert, after its leader has seen a higher term.
+/// Every transfer of leadership passes through that state.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the rows of a replica set are not updated from reports that are made during large
 /// commits.
@@ -127,6 +133,13 @@ impl GovernorState {
         };
         let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
         liveness.last_report = now;
+        let is_outdated =
+            report.clock.zip(liveness.clock).is_some_and(|(of, last)| of.precedes(last));
+        if is_outdated {
+            // A duplicate from before an election would hide the winner.
+            return;
+        }
+        liveness.clock = report.clock;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
         // Plan again whenever the memory use crosses a multiple of 5% of the limit.
         let level = |memory: MemoryUse| memory.counted.checked_div(memory.limit / 20);
@@ -166,12 +179,14 @@ impl GovernorState {
                 let facts = facts_of(report.from, &group, samples.old);
                 self.dirty |= known.is_none_or(|(_, known)| *known != facts);
                 self.groups.insert(group.group, (group.term, facts));
-            } else if let Some((_, facts)) = known
+                self.elections.remove(&group.group);
+            } else if let Some((term, facts)) = known
                 && is_current
             {
-                // A delayed report from before the sender's election wrongly clears the leader, but
-                // its next report corrects that.
-                self.dirty |= facts.leader.take_if(|leader| *leader == report.from).is_some();
+                if facts.leader.take_if(|leader| *leader == report.from).is_some() {
+                    self.dirty = true;
+                    self.elections.extend((group.term > *term).then_some((group.group, now)));
+                }
                 self.dirty |= facts.leader.is_none() && merge_schema_facts(facts, &group);
             }
         }
@@ -224,6 +239,7 @@ impl GovernorState {
         timeout: Duration,
         tolerated: impl Fn() -> Duration,
     ) {
+        self.elections.retain(|_, since| now.since(*since) < ELECTION_GRACE);
         let mut limit = None;
         for liveness in self.liveness.values_mut() {
             let silent = now.since(liveness.last_report) > timeout;
@@ -293,6 +309,7 @@ impl GovernorState {
     pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {
         let facts = |id: &GroupId, facts: &ObservedGroup| ObservedGroup {
             leader: facts.leader.filter(|id| self.is_reporting(*id)),
+            is_changing_leader: self.elections.contains_key(id),
             is_drain_stalled: self.drains.get(id).is_some_and(|drain| drain.is_stalled),
             rows: self.rows.get(id).map(|(_, rows)| rows.clone()),
             memory_limit: (facts.voters.iter().chain(&facts.learners))
@@ -328,6 +345,8 @@ impl GovernorState {
 #[derive(Clone, Copy, Debug)]
 struct InstanceLiveness {
     last_report: Mono,
+    /// The sender's clocks in the newest report.
+    clock: Option<ClockReading>,
     leaving: bool,
     /// Whether the instance has missed its recent reports.
     silent: bool,
@@ -356,6 +375,7 @@ impl InstanceLiveness {
         let memory = MemoryUse::default();
         InstanceLiveness {
             last_report: now,
+            clock: None,
             leaving,
             silent: false,
             reachable,

@@ -26,7 +26,7 @@ pub fn measure(state: &State) -> InstanceHealth {
         certificate_expiry: state.monitor.certificate_expiry,
         has_damaged_wal: has_damaged_wal(state),
         damaged_relations: state.verify.damaged_relations(),
-        is_replica_full: state.replication.is_replica_full(),
+        is_replica_full: state.replication.needs_more_memory(),
         blocked_move_seconds: (state.replicas.outbound_migration())
             .and_then(|outbound| outbound.blocked_since)
             .map_or(0, |since| state.env.now.mono.since(since).as_secs()),

@@ -102,7 +102,9 @@ pub fn advance(state: &mut State) {
     };
     let rows = state.replicas.row_bytes();
     let is_full = limits.is_leader_too_large || exceeds(rows) || is_stuck;
-    log_transition(std::mem::replace(&mut limits.is_full, is_full), is_full);
+    let was_reported = limits.is_full && !limits.is_provisional;
+    (limits.is_full, limits.is_provisional) = (is_full, needed.is_none() && !is_stuck);
+    log_transition(was_reported, is_full && !limits.is_provisional);
     if exceeds(rows / PRESSURE_PERCENT * 100) {
         state.memory.begin_pressure(&state.env);
     }

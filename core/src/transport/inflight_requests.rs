@@ -92,7 +92,8 @@ impl InflightRequests {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
         let (from, keepalives_from) = (from.clone(), now + KEEPALIVE_INTERVAL);
-        let running = InflightRequest { from, id, keepalives_from, interrupt: interrupt.clone(), waker };
+        let running =
+            InflightRequest { from, id, keepalives_from, interrupt: interrupt.clone(), waker };
         (InflightKey(self.running.insert(running)), interrupt)
     }
 

@@ -50,3 +50,25 @@ fn queue_of_sessions_has_one_alert_that_names_its_head() {
     );
     assert!(text.contains("`update account set owner = $1 where id = $2`"), "{text}");
 }
+
+#[test]
+fn election_after_a_transfer_raises_an_alert_only_if_it_lasts() {
+    let mut world = three_instances();
+    world.transfer_leadership(GroupId(1), 1);
+    // No vote arrives, so the candidate has deposed the leader but cannot win.
+    for at in 0..3 {
+        world.nodes[at].drops_raft = |group, message| {
+            group != GroupId::RING && format!("{message:?}").contains("VoteResponse")
+        };
+    }
+    let candidate = world.state(2, |state| state.env.instance_id());
+    let leader = world.nodes[1].instance.as_ref().unwrap().state().clone();
+    leader.borrow_mut().replicas.group_mut(GroupId(1)).unwrap().transfer_leader(candidate);
+    world.run(Duration::from_millis(100));
+    assert_eq!(world.leaders(GroupId(1)), [0; 0]);
+    let text = status(&mut world);
+    assert!(!text.contains("has no leader"), "{text}");
+    world.run(Duration::from_secs(3));
+    let text = status(&mut world);
+    assert!(text.contains("has no leader"), "{text}");
+}

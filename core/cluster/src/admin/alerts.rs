@@ -325,7 +325,8 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
 /// Returns the alert for a replica set that has no leader, or none that is known.
 fn leader_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
     let (name, buckets) = (&set.name, view.ring.bucket_count(set.id));
-    if view.leader(set.id).is_some() {
+    let is_changing_leader = view.groups.get(&set.id).is_some_and(|of| of.is_changing_leader);
+    if view.leader(set.id).is_some() || is_changing_leader {
         return None;
     }
     if !view.is_leaderless(set.id) {

@@ -89,6 +89,8 @@ pub struct ObservedGroup {
     /// The leader that sent the report, or `None` if it has since stepped down, stalled or become
     /// unreachable.
     pub leader: Option<InstanceId>,
+    /// Whether the leader has just yielded to a candidate, whose report is still to come.
+    pub is_changing_leader: bool,
     /// The voters in the current configuration, or in the incoming configuration during joint
     /// consensus.
     pub voters: BTreeSet<InstanceId>,

@@ -62,6 +62,8 @@ pub struct ReplicaLimits {
     /// Whether the leader's rows or the local ones exceed `capacity`, or the log has long waited
     /// for memory.
     pub(super) is_full: bool,
+    /// Whether `is_full` may end as soon as the limits of the other replicas are known.
+    pub(super) is_provisional: bool,
     /// The index of the newest snapshot, and the memory that its rows take in bytes.
     pub(super) snapshot: (LogIndex, u64),
     /// The most memory that the rows have taken since the next snapshot can have begun.
@@ -92,6 +94,12 @@ impl ReplicationState {
     /// Returns whether the local replica has stopped following its log for lack of memory.
     pub fn is_replica_full(&self) -> bool {
         self.limits.is_full
+    }
+
+    /// Returns whether the replica is full and an operator must act, unlike one that has just
+    /// started and does not know yet that the quorum needs it.
+    pub fn needs_more_memory(&self) -> bool {
+        self.limits.is_full && !self.limits.is_provisional
     }
 
     /// Returns the replica that must have room for new rows besides this one, if its memory limit

@@ -6,6 +6,7 @@ use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
+use basalt_core::internals::cluster_clock::ClockReading;
 use basalt_core::internals::governor::state::GovernorState;
 use basalt_core::message::{GroupReport, Report};
 
@@ -180,4 +181,19 @@ fn in_flight_entries_do_not_count_as_lag() {
     // After a gap in the reports there is no recent sample, so the full lag counts.
     assert_eq!(lag(9_000, 50_000, 20_000), 30_000);
     assert_eq!(lag(9_500, 50_000, 20_000), 30_000, "real lag persists");
+}
+
+#[test]
+fn late_duplicate_of_a_report_does_not_hide_the_leader() {
+    let report = |is_leader, mono_us, local_epoch| Report {
+        clock: Some(ClockReading { mono_us, local_epoch, cluster_epoch: None }),
+        ..member_report(1, 2, is_leader)
+    };
+    let mut governor = GovernorState::default();
+    for (is_leader, mono_us) in [(false, 5_000_000), (true, 5_010_000), (false, 5_000_000)] {
+        governor.record_report(Mono(0), report(is_leader, mono_us, 0));
+    }
+    assert_eq!(governor.group_facts()[&GroupId(1)].leader, Some(InstanceId(1)));
+    governor.record_report(Mono(0), report(false, 1_000, 6_000_000));
+    assert_eq!(governor.group_facts()[&GroupId(1)].leader, None, "after a restart");
 }

@@ -40,7 +40,6 @@ impl World<'_> {
                 self.command(host, |node| node.pinning(BucketId(1 + rng.below(8) as u16)));
             } else {
                 self.command(host, Basalt::promotion);
-                self.expect_campaign(host);
             }
         }
     }

@@ -6,20 +6,18 @@
 //! - The ring's leader has an alert for a large home that has spread.
 //! - A leader without memory or disk space is replaced by a replica that has both.
 //! - An alert of trouble needs an earlier fault that can cause it, and ends in a healthy cluster.
-//!   A replica set also has no leader during the election of an instance that has been promoted.
 //!
 //! The cluster needs time to notice a condition, so a report is due only once the condition has
 //! held at every sample for that long.
 
 use std::collections::BTreeMap;
 
-use basalt_core::base::{GroupId, Term, TransactionId};
+use basalt_core::base::{GroupId, TransactionId};
 use basalt_core::cluster::governor::FULL_LEADER_PERIOD;
 
 use crate::check::Check;
 use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::feature::Feature;
-use crate::node::GroupView;
 use crate::plan::{Limit, ServerTimeouts};
 use crate::world::World;
 use crate::world::host::Host;
@@ -36,8 +34,7 @@ type Cause = (&'static str, fn(FaultKind) -> bool);
 
 /// The alerts that end by themselves once the faults have.
 const PASSING_ALERTS: [Cause; 8] = [
-    // The plans with migrations also make the governor transfer leadership.
-    ("has no leader", |kind| kind.may_cause_errors() || kind == FaultKind::MoveBuckets),
+    ("has no leader", FaultKind::may_cause_errors),
     ("has been unreachable", FaultKind::may_cause_errors),
     ("is Offline", FaultKind::may_cause_errors),
     ("is degraded", FaultKind::may_cause_errors),
@@ -89,10 +86,6 @@ pub(super) struct Probe {
     omissions: BTreeMap<Omission, u64>,
     /// The name that the cluster has given the instance on each host.
     pub names: BTreeMap<u16, String>,
-    /// The promoted hosts that have not yet campaigned, with their terms at the promotion.
-    promoted: BTreeMap<u16, Term>,
-    /// The last time at which a promoted host was found to have campaigned.
-    campaign_ns: Option<u64>,
 }
 
 impl World<'_> {
@@ -107,7 +100,6 @@ impl World<'_> {
                 host.process.as_ref().and_then(|process| process.node.instance.instance_name());
             self.operator.probe.names.extend(name.map(|name| (host.config.node, name)));
         }
-        self.observe_campaigns();
         let mut omissions = Vec::new();
         for host in self.hosts.iter().filter(|host| host.paused == 0 && host.cpu_factor == 1) {
             self.find_omissions(host, &mut omissions);
@@ -130,33 +122,6 @@ impl World<'_> {
             let is_tight = self.plan.limits.contains_key(&Limit::MemoryBytes);
             self.operator.has_given_up |= is_tight && alert.contains("has stalled");
         }
-    }
-
-    /// Records that the operator has asked `host` to lead its replica set.
-    pub(super) fn expect_campaign(&mut self, host: u16) {
-        let view = replica_set_view(&self.hosts[usize::from(host)]);
-        if let Some(follower) = view.filter(|view| !view.is_leader) {
-            self.operator.probe.promoted.entry(host).or_insert(follower.term);
-        }
-    }
-
-    /// Records the time if a promoted host has voted for itself in a new term.
-    fn observe_campaigns(&mut self) {
-        let Probe { promoted, campaign_ns, .. } = &mut self.operator.probe;
-        promoted.retain(|host, term| {
-            let has_campaigned = replica_set_view(&self.hosts[usize::from(*host)])
-                .is_some_and(|view| view.term > *term && view.vote == Some(view.member));
-            if has_campaigned {
-                *campaign_ns = Some(self.now_ns);
-            }
-            !has_campaigned
-        });
-    }
-
-    /// Returns whether the ring's leader may not yet know that a promoted host has been elected.
-    fn is_promotion_unreported(&self) -> bool {
-        let delay_ns = (self.plan.election_ms() + self.report_ms()) * 1_000_000;
-        self.operator.probe.campaign_ns.is_some_and(|since_ns| self.now_ns <= since_ns + delay_ns)
     }
 
     /// Returns the period between the reports of an instance to the ring's leader.
@@ -224,16 +189,12 @@ impl World<'_> {
         process.map_or(Vec::new(), |process| process.node.instance.alerts())
     }
 
-    /// Returns whether a promotion or a fault that has begun can cause `alert`, or the alert needs
-    /// no cause.
+    /// Returns whether a fault that has begun can cause `alert`, or the alert needs no cause.
     fn has_cause(&self, alert: &str) -> bool {
         let mut causes = PASSING_ALERTS.iter().chain(&LASTING_ALERTS);
         let Some((_, can_cause)) = causes.find(|(phrase, _)| alert.contains(phrase)) else {
             return true;
         };
-        if alert.contains("has no leader") && self.is_promotion_unreported() {
-            return true;
-        }
         // A tight limit does not lower the size at which a transaction spills, as `--memory` does.
         // The intents of one commit can then exceed their estimate by more than the reserve.
         let has_oversized_commits =
@@ -245,14 +206,8 @@ impl World<'_> {
             return true;
         }
         let elapsed_ms = (self.now_ns - self.chaos_start_ns) / 1_000_000;
-        // After a restart, a replica with ballast counts as full until it knows the others' limits.
-        let follows_restart = self.plan.has(Feature::Ballast) && alert.contains(FULL_REPLICA);
-        // A duplicate of a report from before an election hides its winner until the next report.
-        let follows_transfer = self.plan.has(Feature::Controls) && alert.contains("has no leader");
         let is_cause = |kind: FaultKind| {
             can_cause(kind)
-                || follows_restart && kind.may_cause_errors()
-                || follows_transfer && kind == FaultKind::NetDuplicate
                 || kind.area() == FaultArea::Protocol && can_cause(FaultKind::ProcessKill)
         };
         // The initial instances of a cluster report what is still missing.
@@ -271,11 +226,6 @@ impl World<'_> {
         let alert = self.ring_alerts().into_iter().find(is_passing);
         alert.or_else(|| self.needless_spread()).filter(|_| is_intact)
     }
-}
-
-/// Returns the state of `host` as a member of its replica set, if it is running as one.
-fn replica_set_view(host: &Host) -> Option<&GroupView> {
-    host.views.iter().find(|view| view.group != GroupId::RING)
 }
 
 /// Returns whether the instance on `host` holds the lease of a group that `is_wanted`.
