@@ -6,6 +6,8 @@ build therefore contains all of them, and the reference instances have them too.
 
 `measure` enables all surviving mutations together, so a clean seed costs one run. If a seed fails,
 it bisects them. A mutation is caught if a seed fails with it alone and passes without it.
+
+`suite` instead runs a test command once for each mutation, which is caught if that command fails.
 """
 
 import argparse
@@ -13,6 +15,7 @@ import json
 import os
 import random
 import re
+import signal
 import subprocess
 from pathlib import Path
 
@@ -45,7 +48,7 @@ fn is_mutated(number: usize) -> bool {
         let list = std::env::var("BASALT_MUTATIONS").unwrap_or_default();
         list.split(',').filter_map(|number| number.parse().ok()).collect()
     });
-    if !REACHED[number].swap(true, Relaxed) {
+    if !REACHED[number].swap(true, Relaxed) && std::env::var_os("BASALT_QUIET_MUTATIONS").is_none() {
         eprintln!("reached mutation {number}");
     }
     ENABLED.contains(&number)
@@ -83,8 +86,8 @@ def sites(path):
             yield index, mutated
 
 
-def plant(count, seed):
-    paths = sorted(path for source in SOURCES for path in Path(source).rglob("*.rs"))
+def plant(count, seed, sources):
+    paths = sorted(path for source in sources for path in Path(source).rglob("*.rs"))
     paths = [path for path in paths if "test" not in str(path) and "explain" not in str(path)]
     candidates = [(path, *site) for path in paths for site in sites(path)]
     chosen, manifest = sorted(random.Random(seed).sample(candidates, count)), []
@@ -150,13 +153,46 @@ def measure(arguments):
     print(f"mutations {total}, caught {total - len(survivors)}, never reached {unreached}")
 
 
+def passes(arguments: argparse.Namespace, mutation: str) -> bool:
+    """Returns whether the test command succeeds in time with `mutation`, which may be empty."""
+    environment = os.environ | {"BASALT_MUTATIONS": mutation, "BASALT_QUIET_MUTATIONS": "1"}
+    with (
+        MANIFEST.with_name(f"mutation-{mutation or 'none'}.log").open("w") as log,
+        subprocess.Popen(
+            arguments.command, env=environment, stdout=log, stderr=log, start_new_session=True
+        ) as tests,
+    ):
+        try:
+            return tests.wait(arguments.timeout) == 0
+        except subprocess.TimeoutExpired:
+            os.killpg(tests.pid, signal.SIGKILL)
+            return False
+
+
+def run_suite(arguments: argparse.Namespace) -> None:
+    manifest = json.loads(MANIFEST.read_text())
+    if not passes(arguments, ""):
+        raise SystemExit("the command fails without a mutation: see target/mutation-none.log")
+    caught = 0
+    for number, line in enumerate(manifest):
+        is_caught = not passes(arguments, str(number))
+        caught += is_caught
+        print(f"{number} {'caught' if is_caught else 'survived'}: {line}", flush=True)
+    print(f"mutations {len(manifest)}, caught {caught}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     commands = parser.add_subparsers(required=True)
     planting = commands.add_parser("plant", help="add switched mutations to the sources")
     planting.add_argument("--count", type=int, default=100)
-    planting.add_argument("--seed", type=int, default=0, help="selects the lines")
-    planting.set_defaults(action=lambda arguments: plant(arguments.count, arguments.seed))
+    planting.add_argument("--seed", default="0", help="selects the lines, such as a commit hash")
+    planting.add_argument("--sources", nargs="+", default=SOURCES, help="the folders to mutate")
+    planting.set_defaults(action=lambda given: plant(given.count, given.seed, given.sources))
+    testing = commands.add_parser("suite", help="report the mutations that a test command catches")
+    testing.add_argument("--timeout", type=float, default=5400, help="seconds per run")
+    testing.add_argument("command", nargs="+", help="the command and its arguments, after --")
+    testing.set_defaults(action=run_suite)
     measuring = commands.add_parser("measure", help="report the mutations that seeds catch")
     measuring.add_argument("simulator", help="basalt-sim, built from the mutated sources")
     measuring.add_argument("--seeds", default="0..1000", help="A..B, with B excluded")

@@ -33,8 +33,8 @@ use super::ordered::Merge;
 use crate::ExecContext;
 use crate::carried_values::CarriedValues;
 use crate::operator::{
-    full_batch_rows, BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress,
-    Operator, Row,
+    BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
+    full_batch_rows,
 };
 use crate::remote::{exchange, prefetch};
 use crate::storage_reader::{
@@ -340,7 +340,8 @@ impl<'p> TableScanExec<'p> {
             context.slice.charge_rows(bytes / DOCUMENT_BYTES_PER_ROW);
         }
         context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
-        if rows.len() >= basalt_runtime::knob!(BATCH_ROWS_MIN, 1..4) && !self.plan.filter.as_ref().is_some_and(Expr::is_volatile)
+        if rows.len() >= basalt_runtime::knob!(BATCH_ROWS_MIN, 1..4)
+            && !self.plan.filter.as_ref().is_some_and(Expr::is_volatile)
         {
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = Batch::stored(&self.plan.layout, rows.into_owned());
