@@ -499,11 +499,6 @@ impl Draft {
         assert!(is_reserved, "a draft uses unreserved OIDs");
     }
 
-    /// Takes a reserved OID for storage that belongs to no relation, and is dropped with the draft.
-    pub fn take_scratch_oid(&mut self) -> u32 {
-        self.oids.next().expect("an OID is reserved")
-    }
-
     /// Applies a change that [`Draft::resolve`] has returned, as statement number `statement`.
     pub fn push(&mut self, statement: u64, resolution: &Resolution) -> SqlResult<()> {
         let Some(effect) = resolution.effect.clone() else { return Ok(()) };

@@ -1,7 +1,5 @@
 //! Lookups in [global indexes](basalt_types::global_index), and their entries.
 
-use std::collections::BTreeSet;
-
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::layout_of;
 use basalt_types::bucket::BucketHasher;
@@ -11,7 +9,6 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, RowWrite, memcomparable};
 use bytes::Bytes;
 
 use super::ExecContext;
-use crate::constraints::constraint_errors;
 use crate::key_encoding::{self, check_length, has_unique_key};
 use crate::remote::prefetch;
 use crate::write::row_rules::RowLocation;
@@ -135,51 +132,6 @@ impl<'a> IndexTable<'a> {
     /// Returns the location of the row that the encoded `entry` points to.
     pub fn target_of(&self, entry: &[u8]) -> SqlResult<(BucketId, Vec<u8>)> {
         self.row_location(&self.row_of(entry)?)
-    }
-
-    /// Reads the current versions of the encoded `rows`. Returns the location of each that has a
-    /// key but no entry, with the write of its entry.
-    ///
-    /// # Errors
-    /// `23505` if another row has the same key, or `54000` if a key is too long.
-    pub fn missing_entries(
-        &self,
-        rows: &[Bytes],
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Vec<(RowLocation, RowWrite)>> {
-        let (layout, mut locations) = (&layout_of(self.table), Vec::with_capacity(rows.len()));
-        for row in rows {
-            let values = RowRef::new(layout, row)?.datums()?;
-            // A write that gives the row a key also adds its entry.
-            if self.has_entry(&values) {
-                let (own, entry) = (self.row_location(&values)?, self.locate_key_of(&values)?);
-                prefetch::announce(context, |context| {
-                    context.reader.get(self.table, own.0, &own.1)
-                });
-                prefetch::announce(context, |context| self.find(&entry, context));
-                locations.push(own);
-            }
-        }
-        let (mut missing, mut added) = (Vec::new(), BTreeSet::new());
-        for own in locations {
-            let Some(row) = context.reader.get(self.table, own.0, &own.1)? else { continue };
-            let values = RowRef::new(layout, &row)?.datums()?;
-            let Some(write) = self.entry_for(&values)? else { continue };
-            let entry = (write.bucket, write.key.to_vec());
-            let owner = self.find(&entry, context)?;
-            if owner.is_none() && added.insert(entry) {
-                missing.push((own, write));
-            } else if owner != Some(own) {
-                let key = &self.global.columns()[..self.definition().primary_key.len()];
-                return Err(constraint_errors::duplicated(
-                    self.table,
-                    &self.index.name,
-                    key,
-                    &values,
-                ));
-            }
-        }
-        Ok(missing)
     }
 
     /// Returns the definition of the table that stores `side`.

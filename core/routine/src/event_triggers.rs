@@ -28,14 +28,19 @@ const PROTOCOL_VIOLATED: SqlState = SqlState::Other(*b"39P03");
 
 impl RoutineContext<'_> {
     /// Runs `prepared` and its event triggers in the current transaction. After an error, the
-    /// caller must roll the statement back.
+    /// caller must roll the statement back. `is_sole_command` is whether the transaction ends with
+    /// the command.
     pub fn run_with_event_triggers(
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
+        is_sole_command: bool,
     ) -> SqlResult<Tag> {
         let command = self.start_command(prepared)?;
-        let mut change = self.run_command(&command, params)?;
+        self.context.routines.is_sole_command.set(is_sole_command);
+        let change = self.run_command(&command, params);
+        self.context.routines.is_sole_command.set(false);
+        let mut change = change?;
         let name = runner::write_command(&command.plan).unwrap_or_default();
         let finish = |context: &mut Self| {
             context.with_runner(&mut NullSink, async |frontend| {
@@ -98,7 +103,7 @@ impl RoutineContext<'_> {
         self.context.routines.catalog_changes.replace(Some(Vec::new()));
         let done = run(self);
         let changes = self.context.routines.catalog_changes.take().unwrap_or_default();
-        // Any later change only completes the first, as when it marks a new index as valid.
+        // Any later change only completes the first.
         Ok((done?, changes.into_iter().next().map(Rc::new)))
     }
 

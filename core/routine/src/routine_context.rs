@@ -499,9 +499,9 @@ impl RoutineContext<'_> {
         }
         let version = self.context.settings.borrow().version();
         let count = match (&prepared.plan, self.context.transaction.clone()) {
-            (Plan::Ddl(..) | Plan::Access(_), Some(_)) if prepared.fires_event_triggers() => {
-                self.run_with_event_triggers(prepared, params).map(|tag| tag.rows.unwrap_or(0))
-            }
+            (Plan::Ddl(..) | Plan::Access(_), Some(_)) if prepared.fires_event_triggers() => self
+                .run_with_event_triggers(prepared, params, false)
+                .map(|tag| tag.rows.unwrap_or(0)),
             (_, Some(_)) if prepared.procedural.is_some() => {
                 self.run_procedural(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
             }

@@ -55,6 +55,8 @@ pub struct SessionRoutines {
     pub sequence_values: RefCell<CachedValues>,
     /// The catalog changes of the running command, or `None` unless it has event triggers.
     pub catalog_changes: RefCell<Option<Vec<CatalogChange>>>,
+    /// Whether the command that is about to run shares its transaction only with its event triggers.
+    pub is_sole_command: std::cell::Cell<bool>,
 }
 
 impl SessionRoutines {

@@ -720,6 +720,16 @@ impl Transaction {
         }
     }
 
+    /// Lets new leaders start the transaction again. It must have no buffered writes and no reads
+    /// to validate, and the caller must take its locks again.
+    pub fn rejoin(&self) {
+        assert!(!self.has_written(), "a new leader would lack the writes of the transaction");
+        self.next_attempt();
+        for part in self.participants.borrow_mut().values_mut() {
+            *part = ParticipantState::default();
+        }
+    }
+
     /// Records that the last statement locked rows, which the client relies on until the
     /// transaction ends.
     pub fn record_row_locks(&self) {

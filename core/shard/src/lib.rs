@@ -41,7 +41,9 @@
 
 pub mod bucket_copy;
 pub mod bucket_load;
+pub mod captured_snapshot;
 pub mod feed;
+mod fill_history;
 pub mod index_build;
 pub mod reader;
 pub mod recent_writers;

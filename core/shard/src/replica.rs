@@ -57,7 +57,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
+use crate::captured_snapshot::Checkpoints;
 use crate::feed::{FeedLog, LoggedWrites, ReplacedRowReads, WriteHistory};
+use crate::fill_history::FillHistory;
 use crate::schema_change::{ShardDraft, tables_of};
 use crate::txn::entry::Compressor;
 use crate::txn::ledger::{
@@ -130,7 +132,9 @@ pub struct ShardReplica {
     index_builds: Vec<IndexBuild>,
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The tables of these drafts that may have been [filled](ShardReplica::fill).
-    filled_tables: BTreeSet<TableId>,
+    fills: FillHistory,
+    /// The checkpoints of the tables that these drafts copy online.
+    pub(crate) checkpoints: Checkpoints,
     compressor: Compressor,
     /// The index of the last schema entry that this replica proposed in its current leader term.
     last_schema_entry: LogIndex,
@@ -373,7 +377,8 @@ impl ShardReplica {
             formats: FormatHistory::new(position.format),
             history: Default::default(),
             index_builds: Vec::new(),
-            filled_tables: tables_of(&position.drafts),
+            fills: FillHistory::restored(tables_of(&position.drafts)),
+            checkpoints: Checkpoints::default(),
             compressor: Compressor::default(),
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
@@ -1026,7 +1031,8 @@ impl ShardReplica {
             self.applied
         );
         self.index_builds.clear();
-        self.filled_tables = tables_of(&position.drafts);
+        self.fills = FillHistory::restored(tables_of(&position.drafts));
+        self.checkpoints = Checkpoints::default();
         self.drafts = position.drafts;
         self.formats = FormatHistory::new(position.format);
         self.history = Default::default();

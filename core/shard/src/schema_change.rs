@@ -85,6 +85,11 @@ pub enum StorageOp {
         transaction: TransactionId,
         draft: Option<ShardDraft>,
     },
+    /// Takes a [checkpoint](crate::table_capture) of `table` for a transaction that has a draft.
+    Checkpoint {
+        transaction: TransactionId,
+        table: TableId,
+    },
 }
 
 impl StorageOp {
@@ -94,7 +99,7 @@ impl StorageOp {
             StorageOp::PutTable(table) | StorageOp::BuildIndex { table, .. } => table.id == id,
             StorageOp::DropTable(table) => *table == id,
             StorageOp::SwapIn { table, storage } => table.id == id || *storage == id,
-            StorageOp::PutDraft { .. } => false,
+            StorageOp::PutDraft { .. } | StorageOp::Checkpoint { .. } => false,
         }
     }
 }
@@ -120,4 +125,6 @@ wire_enum!(StorageOp {
     2 = SwapIn { table, storage },
     3 = BuildIndex { table, index },
     4 = PutDraft { transaction, draft },
+    #[since(5)]
+    5 = Checkpoint { transaction, table },
 });

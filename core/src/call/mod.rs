@@ -12,7 +12,7 @@ mod delegated;
 pub mod delegation;
 mod work;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_exec::{CommandTag, RowSink, Slice, SqlRunner};
@@ -36,7 +36,6 @@ use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
 use self::work::{Work, run_as_statement};
-use crate::ddl::concurrent_index;
 use crate::engine::{InstanceEngine, plugins, subscriptions};
 use crate::errors::{failed, not_retried};
 use crate::fiber::FiberConfig;
@@ -217,16 +216,15 @@ async fn run_with_event_triggers(
     call: &Call<'_>,
 ) -> SqlResult<Called<Tag>> {
     let plan = &call.prepared.plan;
-    let needs_own_transactions = concurrent_index::request_of(plan).is_some()
-        || matches!(plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some());
-    if needs_own_transactions && call.context.transaction.is_none() {
+    let is_sole_command = call.context.transaction.is_none();
+    if is_sole_command && matches!(plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some()) {
         return with_routine_context(instance, call, |routine_context| {
-            run_between_event_triggers(instance, routine_context, call).map(|tag| (tag, None))
+            run_between_event_triggers(routine_context, call).map(|tag| (tag, None))
         })
         .await;
     }
     run_in_routine_context(instance, call, &mut |routine_context| {
-        routine_context.run_with_event_triggers(call.prepared, call.params)
+        routine_context.run_with_event_triggers(call.prepared, call.params, is_sole_command)
     })
     .await
 }
@@ -234,7 +232,6 @@ async fn run_with_event_triggers(
 /// Runs a command that cannot be part of a transaction. The event triggers before it have one
 /// transaction, and those after it another.
 fn run_between_event_triggers(
-    instance: &InstanceHandle,
     routine_context: &mut RoutineContext<'_>,
     call: &Call<'_>,
 ) -> SqlResult<Tag> {
@@ -251,16 +248,8 @@ fn run_between_event_triggers(
     else {
         return Ok(Tag { command: command.plan.event_tag().unwrap_or_default(), rows: None });
     };
-    let call = &Call { prepared: &command, ..*call };
-    let is_undone = error.state != SqlState::TransactionResolutionUnknown
-        && concurrent_index::request_of(&command.plan).is_some_and(|index| {
-            routine_context.block_on(concurrent_index::undo(instance, call, index, &change)).is_ok()
-        });
-    if !is_undone {
-        error.retry_reason = None;
-        error = error.with_hint("The command itself has committed before this event trigger.");
-    }
-    Err(error)
+    error.retry_reason = None;
+    Err(error.with_hint("The command itself has committed before this event trigger."))
 }
 
 /// Runs `work` as the statement `call`. After an error, leaves its notices with the session.

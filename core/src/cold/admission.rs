@@ -49,7 +49,7 @@ pub fn share(value: u64, start: u64, end: u64) -> u64 {
 
 impl ColdState {
     /// Returns how far the background work has fallen behind, from 0 to [`FULL`].
-    fn backlog(&self, env: &Env, replicas: &Replicas) -> u64 {
+    pub fn backlog(&self, env: &Env, replicas: &Replicas) -> u64 {
         let limit = env.config.limits.cold.write_buffer;
         let runs = share(self.young_runs, 2 * RUNS_BEFORE_COMPACTION, 6 * RUNS_BEFORE_COMPACTION);
         share(replicas.cold_buffer_bytes(), limit / 2, limit).max(runs.min(COMPACTION_BACKLOG_MAX))

@@ -13,7 +13,7 @@ use basalt_session::{Call, CommandCompletion, Notice, SessionContext, Tag, write
 
 use super::draft_steps::{timeout_option, wait_deadline};
 use super::statement::{Scope, apply, apply_and_commit};
-use super::{commit, concurrent_index, roles_and_parameters};
+use super::{commit, roles_and_parameters};
 use crate::errors::starting;
 use crate::read_only::is_read_only_for;
 use crate::rpc::broadcast;
@@ -80,16 +80,16 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     let mut messages = match &call.context.transaction {
         Some(transaction) => {
             let done = transaction.completed_statements();
-            let applied = apply(instance, call, transaction, Scope::Block).await;
+            // An event trigger may have changed the catalog before the command.
+            let is_sole = call.context.routines.is_sole_command.take() && !transaction.has_draft();
+            let scope = if is_sole { Scope::Statement } else { Scope::Block };
+            let applied = apply(instance, call, transaction, scope).await;
             applied.inspect_err(|_| {
                 transaction.roll_back_to(done);
                 txn::commit::rollback_to_savepoint(instance, transaction);
             })?
         }
-        None => match concurrent_index::request_of(&call.prepared.plan) {
-            Some(index) => Box::pin(concurrent_index::create(instance, call, index)).await?,
-            None => apply_and_commit(instance, call, async |_| Ok(())).await?,
-        },
+        None => apply_and_commit(instance, call).await?,
     };
     let Plan::Ddl(ddl, options) = &call.prepared.plan else {
         let command = write_command(&call.prepared.plan).unwrap_or_default();

@@ -82,19 +82,9 @@ impl<'a> Filler<'a> {
         Ok(())
     }
 
-    /// Stores the buffered writes, which must be either all deletes or all rows. Returns the rows
-    /// whose keys are taken.
-    pub async fn flush_patches(&mut self) -> SqlResult<Vec<WriteBlock>> {
-        let mut duplicates = Vec::new();
-        while let Some(block) = self.next_block().await {
-            duplicates.extend(fill::patch(self.owners, block).await?);
-        }
-        Ok(duplicates)
-    }
-
     /// Takes the writes for the next log entry, releases their memory, and begins the attempt that
     /// stores them. Returns `None` if the buffer is empty.
-    async fn next_block(&mut self) -> Option<WriteBlock> {
+    pub async fn next_block(&mut self) -> Option<WriteBlock> {
         let Owners { instance, transaction, .. } = self.owners;
         let page_rows = instance.borrow().env.config.limits.page_rows;
         self.is_over_budget = false;

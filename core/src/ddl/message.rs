@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{
-    BucketId, CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress,
-    wire_enum, wire_struct,
+    BucketId, CatalogVersion, IndexId, LogIndex, TableId, TierBuckets, Timestamp, TransactionId,
+    TransactionProgress, wire_enum, wire_struct,
 };
+use basalt_shard::table_capture::CapturePosition;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 use basalt_types::write_block::WriteBlock;
@@ -41,7 +42,8 @@ pub enum DraftRequest {
     /// Stores rewritten rows in private storage, which their `table` field names.
     Fill { transaction: TransactionProgress, writes: WriteBlock },
     /// Like `Fill`, for the copy of an [online change](super::online). The writes are either all
-    /// deletes, or rows. A row whose key is taken is not stored, but returned in the response.
+    /// deletes, or rows. If the keys of any rows are taken, none is stored, and the response lists
+    /// those.
     Patch { transaction: TransactionProgress, writes: WriteBlock },
     /// Reads a committed table for an online change.
     Source { transaction: TransactionProgress, request: SourceRequest },
@@ -69,8 +71,21 @@ pub type RowPosition = (BucketId, Vec<u8>);
 pub enum SourceRequest {
     /// Reports the sizes of `tables`, and the memory that is free for their copies.
     Measure { tables: Vec<TableId> },
-    /// Takes the snapshot for `round`, which counts from 1, and reports the number of changed keys.
-    Advance { table: TableId, round: u64 },
+    /// Reports as changed keys the number of `tables` to which the transaction itself has written.
+    OwnWrites { tables: Vec<TableId> },
+    /// Takes the snapshot for `round`, which counts from 1, and reports it with the number of
+    /// changed keys.
+    Advance { table: TableId, round: u64, opened_at: LogIndex },
+    /// Restores the snapshots that an earlier leader has taken.
+    Resume { table: TableId, position: CapturePosition },
+    /// Reports the last log entry that has filled any of the private `tables`.
+    LastPatch { tables: Vec<TableId> },
+    /// Reads the page of a local `index` of the stored `table` that follows `after`. Returns the
+    /// rows whose keys may be duplicated: those that equal their predecessors, and the last. Reports
+    /// the size of the page as changed keys.
+    ScanIndex { table: TableId, index: IndexId, after: Option<RowPosition> },
+    /// Returns one row for each of the encoded `keys` that occurs more than once in that index.
+    ProbeIndex { table: TableId, index: IndexId, keys: Vec<Vec<u8>> },
     /// Reads the page of the current snapshot that follows `after`.
     Rows { table: TableId, after: Option<RowPosition> },
     /// Reads both versions of the next rows after `after` that were written between the last two
@@ -85,13 +100,17 @@ pub struct OnlineReport {
     pub sizes: Vec<(u64, u64)>,
     pub free_bytes: u64,
     pub changed_keys: u64,
+    pub snapshot: Timestamp,
     /// The encoded rows in the current snapshot, and the changed ones in the previous snapshot.
     pub rows: Vec<Bytes>,
     pub old_rows: Vec<Bytes>,
     /// The position that the next page follows, or `None` if this page is the last.
     pub next: Option<RowPosition>,
-    /// The rows of a patch that were not stored.
-    pub duplicates: WriteBlock,
+    /// The ascending positions in a patch of the rows whose keys are taken.
+    pub duplicates: Vec<u32>,
+    /// The log entry of the last patch, and the last committed entry.
+    pub patched: LogIndex,
+    pub committed: LogIndex,
 }
 
 /// The definition under which a transaction uses one relation.
@@ -178,11 +197,27 @@ wire_enum!(DraftRequest {
 });
 wire_enum!(SourceRequest {
     0 = Measure { tables },
-    1 = Advance { table, round },
+    1 = Advance { table, round, opened_at },
     2 = Rows { table, after },
     3 = Changes { table, after, until },
+    4 = OwnWrites { tables },
+    5 = Resume { table, position },
+    6 = LastPatch { tables },
+    7 = ScanIndex { table, index, after },
+    8 = ProbeIndex { table, index, keys },
 });
-wire_struct!(OnlineReport { sizes, free_bytes, changed_keys, rows, old_rows, next, duplicates });
+wire_struct!(OnlineReport {
+    sizes,
+    free_bytes,
+    changed_keys,
+    snapshot,
+    rows,
+    old_rows,
+    next,
+    duplicates,
+    patched,
+    committed
+});
 wire_enum!(SequenceOperation {
     0 = Next { count },
     1 = Set { last, is_called },

@@ -25,7 +25,7 @@
 //! |---|---|
 //! | the session's instance | [`statement`], [`backfill`], `filler`, `online`, [`commit`] |
 //! | | [`databases`], [`deferred_keys`], [`validation`], [`revocation`] |
-//! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
+//! | | [`command`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`roles_and_parameters`] |
@@ -33,7 +33,6 @@
 pub mod backfill;
 pub mod command;
 pub mod commit;
-pub mod concurrent_index;
 pub mod databases;
 pub mod decision;
 pub mod deferred_keys;

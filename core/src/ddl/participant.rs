@@ -28,7 +28,7 @@ use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowRef, RowWrite};
 
 use super::message::{DraftRequest, DraftStatus, Installation, OnlineReport, SequenceOperation};
-use super::online::leader;
+use super::online::{leader, patch_admission};
 use crate::cold::read::find_existing;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
@@ -53,7 +53,7 @@ const SEQUENCE_VALUES_MAX: u64 = 65_536;
 enum FillKind {
     /// `duplicate` is the position of a row that a cold table or the transaction's buffer has.
     NewRows { duplicate: Option<usize> },
-    /// A [patch](DraftRequest::Patch) from which the duplicates have been removed.
+    /// A [patch](DraftRequest::Patch) that has no duplicates.
     Patch,
 }
 
@@ -72,7 +72,7 @@ pub async fn handle_request(
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
     }
     let (until, mut delay) = (instance.borrow().env.now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
-    let mut unstored = WriteBlock::default();
+    let mut patch = None;
     let duplicate = match &mut request {
         DraftRequest::Source { transaction, request } => {
             return Box::pin(leader::read_source(instance, *transaction, request, interrupt)).await;
@@ -81,9 +81,13 @@ pub async fn handle_request(
             prepare_fill(instance, transaction.id, writes, interrupt).await
         }
         DraftRequest::Patch { transaction, writes } => {
-            let removed = leader::remove_duplicates(instance, transaction.id, writes, interrupt);
-            Box::pin(removed).await.map(|duplicates| {
-                unstored = duplicates;
+            let admitted = patch_admission::admit(instance, transaction.id, writes, interrupt);
+            Box::pin(admitted).await.map(|duplicates| {
+                let table = writes.write_at(0).map(|write| write.table);
+                if !duplicates.is_empty() {
+                    *writes = WriteBlock::default();
+                }
+                patch = Some((table, duplicates));
                 None
             })
         }
@@ -107,8 +111,12 @@ pub async fn handle_request(
                 let index = instance.borrow().replicas.last_uncommitted_index();
                 return respond_when_committed(instance, index, ResponseKind::Draft(status)).await;
             }
-            Ok(status) if status.is_ready && !unstored.is_empty() => {
-                let report = OnlineReport { duplicates: unstored, ..OnlineReport::default() };
+            Ok(status) if status.is_ready && patch.is_some() => {
+                let (state, (table, duplicates)) = (instance.borrow(), patch.unwrap_or_default());
+                let shard = state.replicas.shard.as_ref().expect("a leader has a replica");
+                let patched = shard.last_fill(table.as_slice()).unwrap_or_default();
+                let committed = shard.group.committed();
+                let report = OnlineReport { duplicates, patched, committed, ..Default::default() };
                 let online = Some(Box::new(report));
                 return ResponseKind::Draft(DraftStatus { online, ..status });
             }
@@ -397,7 +405,7 @@ impl State {
                 Ok(false)
             };
         }
-        let mut state = draft_state(shard, id, opened_at);
+        let mut state = shard.draft_state(id, opened_at);
         let mut ops = Vec::new();
         for (one, draft) in definitions() {
             ops.extend(shard.plan_install(match &one.committed {
@@ -602,7 +610,7 @@ impl State {
         {
             return Ok(false);
         }
-        let mut state = draft_state(shard, progress.id, opened_at);
+        let mut state = shard.draft_state(progress.id, opened_at);
         let storage = |id: &TableId, storage: &Option<TableId>| match storage {
             None => (*id, NO_STORAGE),
             // Storage that this replica set never installed can have no rows here.
@@ -621,7 +629,7 @@ impl State {
             return Err(transaction_lost());
         }
         let shard = led_shard(&self.replicas)?;
-        let mut state = draft_state(shard, id, opened_at);
+        let mut state = shard.draft_state(id, opened_at);
         state.held = self.transactions.tables_of(id);
         state.held.retain(|table| {
             let mut reads = self.transactions.reads_of(id);
@@ -641,11 +649,4 @@ impl State {
         }
         Ok(self.propose_draft_change(id, state, Vec::new())? && !has_large_commit)
     }
-}
-
-/// Returns the replicated state of the draft of the transaction `id`, which is empty at first.
-fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
-    let (tables, fenced, held) = Default::default();
-    let empty = ShardDraft { opened_at, tables, fenced, held };
-    shard.drafts().get(&id).cloned().unwrap_or(empty)
 }

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{
-    CatalogVersion, DatabaseId, GroupId, IndexId, SqlError, SqlResult, SqlState, TableId,
-};
+use basalt_base::{CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_catalog::ddl::restore::RestoreRequest;
 use basalt_catalog::ddl::{
-    CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
+    CreateTableRequest, DdlRequest, DistributionRequest, IndexStage, SchemaOp, TableAlteration,
+    descendants,
 };
 use basalt_cluster::draft::{Change, Draft, Resolution};
 use basalt_exec::Slice;
@@ -68,12 +67,10 @@ pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<(
     Ok(())
 }
 
-/// Runs the statement of `call` in a transaction of its own, and returns its notices. Each attempt
-/// that has a draft ends with `before_commit`.
+/// Runs the statement of `call` in a transaction of its own, and returns its notices.
 pub(super) async fn apply_and_commit(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    before_commit: impl AsyncFn(Owners<'_>) -> SqlResult<()>,
 ) -> SqlResult<Vec<SqlError>> {
     let wait = if let Plan::Ddl(_, options) = &call.prepared.plan { options.wait } else { None };
     let mut retry = RetryPolicy::new(RetryScope::Transaction);
@@ -85,13 +82,9 @@ pub(super) async fn apply_and_commit(
         };
         let context =
             SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
-        let mut applied =
+        let applied =
             apply(instance, &Call { context: &context, ..*call }, &transaction, Scope::Statement)
                 .await;
-        if applied.is_ok() && transaction.has_draft() {
-            let owners = Owners { instance, transaction: &transaction, interrupt: call.interrupt };
-            applied = before_commit(owners).await.and(applied);
-        }
         let done = match applied {
             Ok(notices) if transaction.has_draft() => {
                 commit::commit(instance, &transaction, call.interrupt, wait).await.map(|()| notices)
@@ -126,7 +119,7 @@ async fn confirm_earlier_changes(instance: &InstanceHandle, call: &Call<'_>) -> 
 /// The extent of the transaction in which a statement changes the catalog.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The transaction has only this statement, which can therefore run [`online`].
+    /// The transaction has only this statement and its event triggers, so it can run [`online`].
     Statement,
     Block,
 }
@@ -150,10 +143,13 @@ pub(super) async fn apply(
     }
     let (mut held, mut is_current) = (BTreeMap::new(), false);
     let mut vacated = None;
+    let may_run_online = scope == Scope::Statement && online::is_supported(instance);
+    // A new leader would lack the reads and writes of an event trigger.
+    let is_resumable = !transaction.has_read() && !transaction.has_written();
     // Each wait lets the catalog change, so resolve the statement again until nothing is missing.
     loop {
         let deadline = wait_deadline(instance, call);
-        let resolved = instance.borrow_mut().resolve_change(call, transaction);
+        let resolved = instance.borrow_mut().resolve_change(call, transaction, may_run_online);
         let resolution = match resolved {
             Ok(resolution) if resolution.effect.is_some() => resolution,
             // The statement may be repeating a change that has remained unconfirmed.
@@ -217,16 +213,10 @@ pub(super) async fn apply(
         {
             locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::Redefine);
         }
-        let mut defined = resolution.ops().iter().filter_map(SchemaOp::new_definition);
-        if matches!(&call.prepared.plan, Plan::Ddl(_, options) if options.is_concurrent)
-            && defined.any(|table| added_index(&catalog, table).is_some())
-        {
-            // Writers are excluded only after the index has been built.
-            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
-        }
-        let is_online = scope == Scope::Statement
-            && online::is_possible(instance, call.prepared, &catalog, resolution.ops());
-        let switch_locks = is_online.then(|| locks.clone());
+        let is_online = may_run_online
+            && online::is_possible(call.prepared, &catalog, resolution.ops())
+            && !Box::pin(online::has_written_to(owners, &locks)).await?;
+        let switch = is_online.then(|| online::Switch { locks: locks.clone(), is_resumable });
         if is_online {
             // These locks exclude other changes. Writers are excluded only for the switch.
             locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
@@ -235,7 +225,7 @@ pub(super) async fn apply(
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
             let warnings =
-                execute_resolved(owners, call, &resolution, rows, switch_locks.as_deref()).await?;
+                execute_resolved(owners, call, &resolution, rows, switch.as_ref()).await?;
             let blocked = Vec::from_iter(blocking_notice(call.prepared, &held));
             return Ok([resolution.notices, blocked, warnings].concat());
         }
@@ -430,13 +420,14 @@ fn with_partitions(catalog: &Catalog, id: TableId) -> Vec<TableId> {
 }
 
 /// Adds `resolution` to the draft, whose tables are locked, and does its work on existing rows.
-/// Returns the warnings of that work. An [`online`] change has yet to take its `switch_locks`.
+/// Returns the warnings of that work. An [`online`] change has yet to take the locks of its
+/// `switch`.
 async fn execute_resolved(
     owners: Owners<'_>,
     call: &Call<'_>,
     resolution: &Resolution,
     rows: RowAccess,
-    switch_locks: Option<&[(TableRef, TableLockMode)]>,
+    switch: Option<&online::Switch>,
 ) -> SqlResult<Vec<SqlError>> {
     let transaction = owners.transaction;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
@@ -450,7 +441,7 @@ async fn execute_resolved(
     let mut warnings = Vec::new();
     for op in ops {
         match (op, old(op)) {
-            (SchemaOp::Backfill(spec), Some(old)) if switch_locks.is_none() => {
+            (SchemaOp::Backfill(spec), Some(old)) if switch.is_none() => {
                 let filled = backfill::run(owners, call, old, spec, ops, rows).await?;
                 sequences.extend(filled.sequences.iter().map(|of| (of.sequence.id, of.state)));
                 warnings.extend(filled.warning);
@@ -466,9 +457,9 @@ async fn execute_resolved(
     transaction.next_statement();
     transaction.record_row_locks();
     let mut copied = online::CopiedTables::default();
-    if let Some(locks) = switch_locks {
+    if let Some(switch) = switch {
         let change = online::Change { ops, old_tables: &stored, catalog: &catalog };
-        copied = Box::pin(online::run(owners, call, change, locks)).await?;
+        copied = Box::pin(online::run(owners, call, change, switch)).await?;
         warnings.append(&mut copied.warnings);
     }
     let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
@@ -485,19 +476,12 @@ async fn execute_resolved(
     }
     let is_replaced =
         |id| ops.iter().any(|op| op.relation() == Some(id) && op.new_storage().is_some());
-    for table in tables.clone().filter(|table| !is_replaced(table.id)) {
+    for table in tables.filter(|table| !is_replaced(table.id)) {
         Box::pin(index_fill::store_in_transaction(owners, call, &stored[&table.id], table)).await?;
     }
     // Fill the global indexes next, because the validation of foreign keys may use them.
     for (table, index, _) in unfilled {
         backfill::fill_global_index(owners, call, table, index).await?;
-    }
-    for table in tables {
-        let committed = &stored[&table.id];
-        for index in table.valid_indexes().filter_map(|index| committed.invalid_index(index.id)) {
-            assert_eq!(rows, RowAccess::Shared, "an index is validated in its own transaction");
-            Box::pin(index_fill::run(owners, call, committed, index)).await?;
-        }
     }
     for op in ops {
         let keys = old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op));
@@ -563,8 +547,16 @@ impl State {
         &mut self,
         call: &Call<'_>,
         transaction: &Transaction,
+        may_run_online: bool,
     ) -> SqlResult<Resolution> {
         let change = match &call.prepared.plan {
+            Plan::Ddl(Ddl { request: Some(DdlRequest::CreateIndex(index)), .. }, options)
+                if may_run_online && (options.is_concurrent || index.unique) && !index.is_only =>
+            {
+                let stage = IndexStage::Online(Box::new(index.clone()));
+                let request = Box::new(DdlRequest::ConcurrentIndex(stage));
+                Change::Schema { requester: call.context.user, request }
+            }
             Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
                 let mut request = Box::new(request.clone());
                 self.evaluate_stable_defaults(call, &mut request);
@@ -698,10 +690,4 @@ fn keeps_trigger_events(request: &DdlRequest) -> bool {
         ),
         _ => false,
     }
-}
-
-/// Returns the invalid index of `table` that `catalog` does not have yet, if any.
-pub fn added_index(catalog: &Catalog, table: &TableDef) -> Option<IndexId> {
-    let invalid = table.indexes.iter().filter(|index| index.is_invalid);
-    invalid.map(|index| index.id).find(|id| catalog.tables.by_index(*id).is_none())
 }

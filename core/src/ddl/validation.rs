@@ -1,4 +1,4 @@
-//! The validation of constraints and indexes while writers continue.
+//! The validation of constraints while writers continue.
 //!
 //! A constraint that is `NOT VALID` is already enforced on every write, so a row that satisfies it
 //! once will always do so. The existing rows can therefore be checked at any time. The check runs
@@ -15,7 +15,7 @@ use basalt_types::schema::TableDef;
 use crate::state::InstanceHandle;
 use crate::txn::commit::{self, outcomes};
 
-/// Returns whether `ops` do nothing but validate constraints or indexes of the tables in `catalog`,
+/// Returns whether `ops` do nothing but validate constraints of the tables in `catalog`,
 /// as the first change of `transaction`. Other transactions then see the same definitions and rows
 /// as it does.
 pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp]) -> bool {
@@ -35,7 +35,7 @@ pub fn is_online(transaction: &Transaction, catalog: &Catalog, ops: &[SchemaOp])
     is_first && !transaction.has_written() && !ops.is_empty() && requested.all(only_validates)
 }
 
-/// Returns whether `new` differs from `old` only in that more constraints or indexes are valid.
+/// Returns whether `new` differs from `old` only in that more constraints are valid.
 fn is_validation(old: &TableDef, new: &TableDef) -> bool {
     let global_indexes = old.global_indexes.clone();
     let mut rest = TableDef { version: old.version, global_indexes, ..new.clone() };
@@ -46,10 +46,7 @@ fn is_validation(old: &TableDef, new: &TableDef) -> bool {
     {
         key.is_validated &= before.is_validated;
     }
-    for (index, before) in rest.indexes.iter_mut().zip(&old.indexes) {
-        index.is_invalid |= before.is_invalid;
-    }
-    rest == *old && (new.constraints != old.constraints || new.indexes != old.indexes)
+    rest == *old && new.constraints != old.constraints
 }
 
 /// Runs `read` in a new transaction, which is then rolled back.

@@ -1,4 +1,5 @@
-//! Table locks for the `CONCURRENTLY` statements, which must not keep writers waiting.
+//! Table locks for statements such as `DROP INDEX CONCURRENTLY`, which must not keep writers
+//! waiting.
 //!
 //! An ordinary lock makes new writers queue while it waits for the open ones, so one idle
 //! transaction stops all writes. This lock first waits for the open writers without a place in the
@@ -8,7 +9,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{SqlResult, SqlState, TransactionId};
-use basalt_catalog::ddl::{DdlRequest, IndexStage};
 use basalt_cluster::activity::WaitEvent;
 use basalt_plan::Plan;
 use basalt_runtime::Mono;
@@ -21,8 +21,6 @@ use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::locks::table_admission::lock_timeout;
 use crate::txn::locks::table_owners::Owners;
 
-/// How long a failed index build waits for writers before it leaves its invalid index in place.
-const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first attempt keeps new writers waiting. The time doubles with each attempt, so
 /// that transactions which always overlap cannot starve the lock.
 const FIRST_QUEUE_TIME: Duration = Duration::from_millis(50);
@@ -109,11 +107,8 @@ pub async fn lock(
     mode: TableLockMode,
 ) -> SqlResult<()> {
     match &call.prepared.plan {
-        Plan::Ddl(ddl, options) if options.is_concurrent && mode.blocks_writes() => {
-            let timeout = match ddl.request {
-                Some(DdlRequest::ConcurrentIndex(IndexStage::Abandon(_))) => Some(ABANDON_TIMEOUT),
-                _ => call.context.settings.borrow().timeouts().lock,
-            };
+        Plan::Ddl(_, options) if options.is_concurrent && mode.blocks_writes() => {
+            let timeout = call.context.settings.borrow().timeouts().lock;
             owners.lock_yielding(call.context.values.backend_pid, table, mode, timeout).await
         }
         _ => owners.lock_for_change(call.context, table, mode).await,

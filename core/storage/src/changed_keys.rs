@@ -69,8 +69,9 @@ impl ChangedKeys {
     }
 }
 
-/// The written keys that a copy has yet to send. The store stops recording when it is dropped.
-#[derive(Debug)]
+/// The written keys that a copy has yet to send. Clones share their keys, and the store stops
+/// recording when the last one is dropped.
+#[derive(Clone, Debug)]
 pub struct ChangeTracker(Rc<RefCell<ChangedKeys>>);
 
 impl ChangeTracker {
@@ -127,9 +128,11 @@ impl ChangeTracker {
         std::mem::take(&mut self.0.borrow_mut().replaced)
     }
 
-    /// Stops recording, and keeps the recorded keys.
+    /// Stops recording unless the tracker has a clone, and keeps the recorded keys.
     pub fn stop(&self) {
-        self.0.borrow_mut().rows = TrackedRows::None;
+        if Rc::strong_count(&self.0) == 1 {
+            self.0.borrow_mut().rows = TrackedRows::None;
+        }
     }
 
     /// Stops recording, and frees up to `budget` keys. Returns whether any remain.

@@ -752,11 +752,11 @@ fn invalid_and_unauthorized_requests_are_refused() {
 }
 
 #[test]
-fn restore_repeats_the_stages_of_concurrent_index_builds() {
+fn restore_repeats_concurrent_index_builds_and_keeps_an_invalid_index() {
     let (mut source, mut store) = (Cluster::new(replica_sets(3)), Store::new());
     source.run("create table t (id int primary key, k int) distributed by (id)");
     source.run("insert into t select g, g from generate_series(1, 100) g");
-    let failing = "create unique index concurrently unchecked on t ((1000 / (k - 7)))";
+    let failing = "create unique index unchecked on twin ((1000 / (k - 7)))";
     super::concurrent_indexes::leave_invalid(&mut source.world, source.conn, failing);
     source.connect("admin", "basalt");
     source.back_up(&mut store, Mode::Incremental).unwrap();

@@ -1,5 +1,15 @@
 //! Tests of `CREATE INDEX CONCURRENTLY` for indexes that existing rows can violate or must store.
 
+use basalt_base::{CatalogVersion, Timestamp, TransactionId};
+use basalt_catalog::ddl::{
+    CreateIndexRequest, DdlRequest, IndexExpression, IndexKeyRequest, IndexStage,
+};
+use basalt_catalog::roles::ADMIN;
+use basalt_cluster::RingEntry;
+use basalt_cluster::draft::Change;
+use basalt_cluster::draft_registry::{DraftCommit, DraftEntry};
+use basalt_types::schema::TableDef;
+
 use super::placement::audit;
 use super::*;
 
@@ -50,42 +60,85 @@ fn for_each_table(tables: &[&str], test: impl Fn(&mut World)) {
     }
 }
 
-fn has_invalid_index(world: &World) -> bool {
-    world.state(0, |state| {
-        let tables = state.replicas.ring.as_ref().unwrap().state.catalog.tables.iter();
-        tables.flat_map(|table| &table.indexes).any(|index| index.is_invalid)
-    })
+/// Starts `create`, which must then wait for a transaction on `IDLE` that has run `write`.
+fn start_behind(world: &mut World, write: &str, create: &str) {
+    let begin = format!("begin isolation level read committed; {write}; select 'open'");
+    world.expect(0, IDLE, &[(&begin, "open")]);
+    world.query(0, DDL, create);
+    world.run(Duration::from_millis(300));
+    assert!(!world.is_ready(0, DDL), "{:?}", world.response(0, DDL));
 }
 
-/// Starts `create`, and runs the cluster until its invalid index is committed.
-fn run_first_stage(world: &mut World, conn: ConnId, create: &str) {
-    world.query(0, conn, create);
-    while !has_invalid_index(world) {
-        assert!(!world.is_ready(0, conn), "{:?}", world.response(0, conn));
-        world.step();
+/// Returns the request that gives `t` the only index of `twin`, which has one key.
+fn request_like(twin: &TableDef) -> CreateIndexRequest {
+    let index = &twin.indexes[0];
+    let column = &twin.columns[usize::from(index.columns[0].column)];
+    let (ty, typmod, calls) = (column.ty, column.typmod, column.calls.clone());
+    let expression =
+        column.generated.clone().map(|value| IndexExpression { value, ty, typmod, calls });
+    let column = column.name.clone();
+    CreateIndexRequest {
+        schema: "public".into(),
+        table: "t".into(),
+        name: Some(index.name.clone()),
+        if_not_exists: false,
+        columns: vec![IndexKeyRequest {
+            column,
+            expression,
+            descending: false,
+            nulls_first: false,
+        }],
+        unique: index.unique,
+        nulls_not_distinct: false,
+        options: Default::default(),
+        predicate: None,
+        include: Vec::new(),
+        method: index.method,
+        exclusion: None,
+        is_only: false,
+        expected_version: None,
     }
 }
 
-/// Like [`run_first_stage`], but continues until no replica set makes statements wait for that
-/// stage. The second stage could end before such a statement is retried.
-fn run_until_unfenced(world: &mut World, conn: ConnId, create: &str) {
-    run_first_stage(world, conn, create);
-    let is_fenced = |state: &State| {
-        let mut drafts = state.replicas.shard.iter().flat_map(|shard| shard.drafts().values());
-        drafts.any(|draft| draft.is_committing())
-    };
-    while (0..world.nodes.len()).any(|at| world.state(at, is_fenced)) {
-        world.step();
-    }
-}
-
-/// Restarts the first instance between the stages of `create`.
+/// Gives `t` the index that `create` defines on the table `twin`, as an invalid index. An
+/// interrupted build of the previous release leaves one.
 pub(super) fn leave_invalid(world: &mut World, conn: ConnId, create: &str) {
-    run_first_stage(world, conn, create);
-    world.kill(0);
-    world.start(0);
-    world.run(Duration::from_secs(10));
-    world.connect(0, conn);
+    let leader = world.leaders(GroupId::RING)[0];
+    let ring = |world: &World| {
+        world.state(leader, |state| state.replicas.ring.as_ref().unwrap().state.clone())
+    };
+    let propose = |world: &mut World, entry| {
+        {
+            let instance = world.nodes[leader].instance.as_ref().unwrap();
+            let state = &mut *instance.state().borrow_mut();
+            let ring = state.replicas.ring.as_mut().unwrap();
+            drop(ring.propose(&state.env.spawner, &RingEntry::Draft(entry)).unwrap());
+        }
+        world.run(Duration::from_millis(300));
+    };
+    world.expect(0, conn, &[(&format!("create table twin (like t); {create}"), "CREATE INDEX")]);
+    let request = Box::new(request_like(ring(world).catalog.lookup(None, "twin").unwrap()));
+    world.expect(0, conn, &[("drop table twin", "DROP TABLE")]);
+    let number = ring(world).applied.0;
+    let transaction = TransactionId { instance: InstanceId(1), number };
+    propose(world, DraftEntry::Reserve { transaction, oids: 8, versions: 1 });
+    let state = ring(world);
+    let open = &state.drafts.open[&transaction];
+    let stage = DdlRequest::ConcurrentIndex(IndexStage::Add { request, may_update_rows: true });
+    let change = Change::Schema { requester: ADMIN, request: Box::new(stage) };
+    let resolved = state.resolve(&change, open.first_oid, CatalogVersion(open.first_version));
+    let commit = DraftCommit {
+        transaction,
+        opened_at: open.opened_at,
+        base: state.catalog.version,
+        database: state.catalog.database_id(),
+        participants: Vec::new(),
+        clock: Timestamp(0),
+        changes: Vec::from_iter(resolved.unwrap().effect),
+        statements: vec![Default::default()],
+    };
+    propose(world, DraftEntry::Commit(Box::new(commit)));
+    world.run(Duration::from_secs(1));
 }
 
 #[test]
@@ -145,16 +198,15 @@ fn writes_during_the_statement_reach_the_index() {
 }
 
 #[test]
-fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
+fn the_build_follows_large_writes_and_rejects_older_snapshots() {
     disable_replays();
     for_each_table(&TABLES[..2], |world| {
-        run_until_unfenced(world, DDL, CREATE);
-        world.expect(0, IDLE, &[("begin; delete from t where id = 5", "DELETE 1")]);
+        start_behind(world, "delete from t where id = 5", CREATE);
         let statements = [
             ("update t set v = 1 where id <> 5", "UPDATE 199"),
             ("update t set k = -k where id % 4 = 0", "UPDATE 50"),
             ("update t set id = -id where id % 4 = 2", "UPDATE 50"),
-            (STATE, "is false"),
+            (STATE, "is absent"),
             ("begin isolation level repeatable read; select 'n' || sum(v) from t", "n199"),
         ];
         world.expect(0, WRITER, &statements);
@@ -168,17 +220,16 @@ fn the_fill_waits_for_a_locked_row_alone_and_rejects_older_snapshots() {
 }
 
 #[test]
-fn a_writer_that_alters_the_table_and_the_fill_do_not_wait_for_each_other_forever() {
+fn a_writer_that_alters_the_table_and_the_build_do_not_wait_for_each_other_forever() {
     for_each_table(&TABLES[..1], |world| {
-        run_until_unfenced(world, DDL, CREATE);
-        world.expect(0, WRITER, &[("begin; delete from t where id = 5", "DELETE 1")]);
-        world.query(0, WRITER, "alter table t add note text");
+        start_behind(world, "delete from t where id = 5", CREATE);
+        world.query(0, IDLE, "alter table t add note text");
         world.run(Duration::from_secs(5));
-        assert!(world.received(0, WRITER, "ALTER TABLE"), "{:?}", world.response(0, WRITER));
-        world.expect(0, WRITER, &[("commit", "COMMIT")]);
+        let has_ended = ["C40P01", "ALTER TABLE"].iter().any(|end| world.received(0, IDLE, end));
+        assert!(has_ended, "{:?}", world.response(0, IDLE));
+        world.expect(0, IDLE, &[("rollback", "ROLLBACK")]);
         world.run(Duration::from_secs(5));
-        let has_ended = ["C40P01", "CREATE INDEX"].iter().any(|end| world.received(0, DDL, end));
-        assert!(has_ended, "{:?}", world.response(0, DDL));
+        world.assert_received(0, DDL, "CREATE INDEX");
     });
 }
 
@@ -195,9 +246,9 @@ fn a_failed_statement_drops_its_index() {
     });
     for_each_table(&TABLES[..1], |world| {
         world.expect(0, DDL, &[("set statement_timeout = 500", "SET")]);
-        run_until_unfenced(world, DDL, CREATE);
-        let delete = ("begin; delete from t where id = 5", "DELETE 1");
-        world.expect(0, IDLE, &[delete, ("commit", "COMMIT"), (STATE, "is absent")]);
+        start_behind(world, "delete from t where id = 5", CREATE);
+        world.run(Duration::from_secs(1));
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (STATE, "is absent")]);
         assert!(world.received(0, DDL, "C57014"));
     });
 }
@@ -205,7 +256,7 @@ fn a_failed_statement_drops_its_index() {
 #[test]
 fn an_invalid_index_restricts_writes_but_is_not_relied_on() {
     for_each_table(&TABLES[..1], |world| {
-        leave_invalid(world, DDL, CREATE);
+        leave_invalid(world, DDL, "create unique index by_k on twin (k)");
         let statements = [
             (STATE, "is false"),
             ("insert into t values (0, 9)", "INSERT 0 1"),
@@ -224,7 +275,7 @@ fn an_invalid_index_restricts_writes_but_is_not_relied_on() {
         ];
         world.expect(0, DDL, &statements);
 
-        leave_invalid(world, DDL, "create index concurrently on t ((1 / (k - 7)))");
+        leave_invalid(world, DDL, "create index on twin ((1 / (k - 7)))");
         let statements = [
             ("select id from t where 1 / (k - 7) = 1", "C22012"),
             ("create index on t ((1 / (k - 7)))", "C22012"),
@@ -252,11 +303,7 @@ fn rows_come_to_store_an_expression_while_writers_continue() {
                            as 'begin raise exception ''fired''; end'; create trigger refuse before
                            update on t for each row when (old.k = 200) execute function refuse()";
             world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION"), (trigger, "CREATE TRIGGER")]);
-            run_until_unfenced(world, DDL, &format!("create {index}"));
-            let begin = "begin isolation level read committed";
-            let holds = format!("{begin}; update t set v = 5 where k = 5");
-            world.expect(0, IDLE, &[(&holds, "UPDATE 1")]);
-            assert!(!world.is_ready(0, DDL), "the build must wait for the locked row");
+            start_behind(world, "update t set v = 5 where k = 5", &format!("create {index}"));
             let count = format!("select 'n' || count(*) from t where {condition}");
             let statements = [
                 ("update t set v = 1 where k % 10 = 1; delete from t where k = 2", "DELETE 1"),
@@ -283,7 +330,7 @@ fn rows_come_to_store_an_expression_while_writers_continue() {
 }
 
 #[test]
-fn a_build_that_updates_rows_waits_for_a_dump_but_delays_no_writer() {
+fn a_build_that_rewrites_rows_waits_for_a_dump_but_delays_no_writer() {
     for_each_table(&TABLES[..1], |world| {
         world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
         let begin = "begin isolation level repeatable read read only; lock t in access share mode";
@@ -312,7 +359,7 @@ fn stored_expressions_are_checked_and_no_index_relies_on_missing_ones() {
     for second in ["create index", "create index concurrently"] {
         for_each_table(&TABLES[..1], |world| {
             world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
-            leave_invalid(world, DDL, "create index concurrently on t (stored(k))");
+            leave_invalid(world, DDL, "create index on twin (stored(k))");
             let count = ("select 'n' || count(*) from t where stored(k) < 0", "n200");
             let create = format!("{second} on t (stored(k), v)");
             world.expect(0, DDL, &[count, (&create, "CREATE INDEX"), count]);

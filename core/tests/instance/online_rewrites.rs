@@ -2,8 +2,9 @@
 
 use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
 
+use super::concurrent_indexes::FUNCTIONS;
 use super::memory_limit::set_memory;
-use super::world::{audit, change_limits, cluster_of};
+use super::world::{audit, change_limits, cluster_of, served_buckets};
 use super::*;
 
 const DDL: ConnId = ConnId(7);
@@ -48,6 +49,20 @@ fn progress(world: &World) -> Option<RewriteProgress> {
     world.state(0, |state| state.monitor.rewrites().pop())
 }
 
+/// Runs the next write to its end, and calls `on_step` before each event. It must get no error.
+fn run_write(world: &mut World, writes: &mut u64, on_step: &mut impl FnMut(&mut World)) {
+    let deadline = world.now + 30_000 * MS;
+    *writes += 1;
+    world.query(0, WRITER, &write(*writes));
+    while !world.is_ready(0, WRITER) {
+        assert!(world.now < deadline, "{}: {:?}", write(*writes), progress(world));
+        on_step(world);
+        world.step();
+    }
+    let response = world.response(0, WRITER);
+    assert!(!world.received(0, WRITER, "ERROR"), "{}: {response:?}", write(*writes));
+}
+
 /// Runs `change` beside a writer that must get no error, and calls `on_step` before each event.
 /// Returns the number of rows that the change has copied again.
 fn change_under_load(
@@ -59,16 +74,11 @@ fn change_under_load(
     let (deadline, mut rows_changed) = (world.now + 60_000 * MS, 0);
     world.query(0, DDL, change);
     while !world.is_ready(0, DDL) {
-        *writes += 1;
-        world.query(0, WRITER, &write(*writes));
-        while !world.is_ready(0, WRITER) {
-            assert!(world.now < deadline, "{change}: {:?}", progress(world));
+        assert!(world.now < deadline, "{change}: {:?}", progress(world));
+        run_write(world, writes, &mut |world| {
             rows_changed = rows_changed.max(progress(world).map_or(0, |of| of.rows_changed));
             on_step(world);
-            world.step();
-        }
-        let response = world.response(0, WRITER);
-        assert!(!world.received(0, WRITER, "ERROR"), "{change}: {}: {response:?}", write(*writes));
+        });
     }
     rows_changed
 }
@@ -93,6 +103,7 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
     for sets in [1, 3] {
         let (mut world, mut writes) = (cluster_with(sets, 1, "distributed by (id)"), 0);
         world.expect(0, DDL, &[("create index by_tenant on t (tenant)", "CREATE INDEX")]);
+        world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
         // The rows do not fit in one batch, so the change also catches up during its scan.
         change_limits(&mut world, |limits| limits.statement_memory = 1 << 20);
         for change in [
@@ -105,8 +116,14 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
             "alter table t drop constraint t_pkey, add primary key (tenant, id)",
             "alter table t set access method memtx",
             "alter table t distributed globally",
+            "create unique index on t (id)",
             "alter table t distributed by (id)",
             "alter index by_tenant set (global)",
+            "create index concurrently on t ((100 / (tenant + 1)))",
+            "create unique index on t (stored(id::int))",
+            "alter table t alter tenant type int using -stored(tenant)",
+            "alter table t drop constraint t_pkey",
+            "alter table t add primary key (id)",
         ] {
             let rows_changed = change_under_load(&mut world, change, &mut writes, |_| {});
             assert!(!world.received(0, DDL, "ERROR"), "{change}: {:?}", world.response(0, DDL));
@@ -149,6 +166,9 @@ fn violation_that_is_written_during_the_change_fails_only_the_change() {
         ("create unique index on t (k)", 5, "Key (k)=(5) is duplicated"),
         ("alter table t drop constraint t_pkey, add primary key (k)", 6, "Key (k)=(6) is dup"),
         ("alter table t alter k type smallint", 100_000, "C22003"),
+        ("create index concurrently on t ((1 / k))", 0, "C22012"),
+        ("alter table t distributed by (k), add unique (k)", 7, "Key (k)=(7) is duplicated"),
+        ("alter table t distributed globally, add unique (k)", 8, "Key (k)=(8) is duplicated"),
     ] {
         let violate = format!("begin; update t set k = {value} where id = 1");
         world.expect(0, IDLE, &[(&violate, "UPDATE 1")]);
@@ -159,6 +179,97 @@ fn violation_that_is_written_during_the_change_fails_only_the_change() {
         world.expect(0, IDLE, &[("update t set k = 1 where id = 1", "UPDATE 1")]);
         assert_intact(&mut world);
     }
+}
+
+#[test]
+fn local_key_is_checked_across_pages_and_for_later_writes() {
+    for table in ["distributed by (k)", "using vinyl distributed by (k)", "distributed globally"] {
+        let mut world = cluster_with(2, 1, table);
+        let create = "create unique index on t (k)";
+        // Of these adjacent pairs, one is at the end of a page.
+        for id in 2..=18 {
+            let share = format!("update t set k = k - 1 where id = {id}");
+            let restore = format!("update t set k = id where id = {id}");
+            let error = format!("Key (k)=({}) is duplicated", id - 1);
+            world.expect(0, DDL, &[(&share, "UPDATE 1"), (create, &error), (&restore, "UPDATE 1")]);
+        }
+        for (value, result) in [("k + 1", "Key (k)=(2) is duplicated"), ("-1", "CREATE INDEX")] {
+            let update = format!("begin; update t set k = {value} where id = 1");
+            world.expect(0, IDLE, &[(&update, "UPDATE 1")]);
+            world.query(0, DDL, create);
+            world.run(Duration::from_secs(1));
+            world.expect(
+                0,
+                IDLE,
+                &[("commit", "COMMIT"), ("update t set k = 1 where id = 1", "UPD")],
+            );
+            world.assert_received(0, DDL, result);
+        }
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn event_triggers_share_the_transaction_of_an_online_change() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let setup = "create table log (n int, event text);
+        create function note() returns event_trigger language plpgsql
+            as 'begin insert into log values (1, tg_event); end';
+        create event trigger first on ddl_command_start execute function note();
+        create event trigger last on ddl_command_end execute function note()";
+    let count = "select 'n' || count(*) || '.' from log";
+    world.expect(0, DDL, &[(setup, "CREATE EVENT TRIGGER")]);
+    for (change, before, after) in [
+        ("alter table t distributed by (tenant)", "n0.", "n2."),
+        ("create unique index concurrently on t (k)", "n2.", "n4."),
+    ] {
+        world.expect(0, IDLE, &[("begin; update t set k = k where id = 1", "UPDATE 1")]);
+        world.query(0, DDL, change);
+        world.run(Duration::from_secs(1));
+        assert_eq!(progress(&world).unwrap().phase, RewritePhase::WaitingForTransactions);
+        world.expect(0, WRITER, &[(&write(2), "UPDATE 1"), (count, before)]);
+        world.expect(0, IDLE, &[("commit", "COMMIT"), (count, after)]);
+        assert!(!world.received(0, DDL, "ERROR"), "{:?}", world.response(0, DDL));
+        assert_intact(&mut world);
+    }
+    // A copy would lack the row that the first trigger has inserted.
+    world.expect(0, DDL, &[("alter table log alter n type bigint", "ALTER TABLE"), (count, "n6.")]);
+}
+
+#[test]
+fn buckets_move_after_the_change_and_delay_no_writer() {
+    let (mut world, mut writes) = (cluster_with(2, 1, "distributed by (id)"), 0);
+    world.expect(0, IDLE, &[("begin; lock t in row exclusive mode", "LOCK TABLE")]);
+    world.query(0, DDL, "alter table t distributed by (tenant)");
+    world.run(Duration::from_secs(1));
+    let started = progress(&world).unwrap().started;
+    let joiner =
+        world.add_with(|config| (config.replication_factor, config.limits.buckets) = (1, 120));
+    for _ in 0..50 {
+        world.run(Duration::from_millis(100));
+        let began = world.now;
+        run_write(&mut world, &mut writes, &mut |_| {});
+        assert!(
+            world.now - began < 250 * MS,
+            "a writer has waited {} ms",
+            (world.now - began) / MS
+        );
+    }
+    assert_eq!(progress(&world).unwrap().started, started);
+    world.expect(0, IDLE, &[("commit", "COMMIT")]);
+    world.assert_received(0, DDL, "ALTER TABLE");
+    // These changes begin while buckets are on their way.
+    for key in ["id", "tenant"].into_iter().cycle().take(40) {
+        if served_buckets(&world, joiner) == 40 {
+            break;
+        }
+        let change = format!("alter table t distributed by ({key})");
+        change_under_load(&mut world, &change, &mut writes, |_| {});
+        world.assert_received(0, DDL, "ALTER TABLE");
+        world.run(Duration::from_millis(200));
+    }
+    assert_eq!(served_buckets(&world, joiner), 40);
+    assert_intact(&mut world);
 }
 
 #[test]
@@ -178,25 +289,71 @@ fn canceled_change_leaves_no_trace() {
 }
 
 #[test]
-fn change_completes_after_a_failover_in_any_phase() {
+fn change_continues_after_a_failover_in_any_phase() {
     let (mut world, mut writes) = (cluster_with(1, 3, "distributed by (id)"), 0);
     let group = world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.id());
-    for (phase, key) in [
-        (RewritePhase::Copying, "tenant"),
-        (RewritePhase::CatchingUp, "id"),
-        (RewritePhase::Switching, "tenant"),
+    change_limits(&mut world, |limits| limits.statement_memory = 1 << 20);
+    for (phase, change) in [
+        (RewritePhase::Copying, "alter table t distributed by (tenant)"),
+        (RewritePhase::Copying, "create unique index on t (k)"),
+        (RewritePhase::CatchingUp, "alter table t distributed by (id)"),
+        (RewritePhase::Switching, "alter table t distributed by (tenant)"),
     ] {
         world.transfer_leadership(group, 1);
-        let change = format!("alter table t distributed by ({key})");
-        change_under_load(&mut world, &change, &mut writes, |world| {
-            let is_due = progress(world).is_some_and(|of| of.phase == phase && of.rows_copied > 0);
+        let mut starts = std::collections::BTreeSet::new();
+        change_under_load(&mut world, change, &mut writes, |world| {
+            starts.extend(progress(world).map(|of| of.started));
+            let is_due =
+                progress(world).is_some_and(|of| of.phase == phase && of.rows_copied > 150);
             if is_due && world.nodes[1].instance.is_some() {
                 world.kill(1);
             }
         });
-        world.assert_received(0, DDL, "ALTER TABLE");
+        assert!(!world.received(0, DDL, "ERROR"), "{change}: {:?}", world.response(0, DDL));
         assert!(world.nodes[1].instance.is_none(), "{phase:?} was not reached");
+        assert_eq!(starts.len(), 1, "{change} has started over in {phase:?}");
         world.start(1);
+        world.run(Duration::from_secs(5));
+        assert_intact(&mut world);
+    }
+}
+
+/// Kills the leader or the instance of the session at evenly spaced events of a change, from its
+/// first request to its commit.
+#[test]
+fn kill_at_any_step_leaves_the_old_table_or_the_new_one() {
+    const KILLS: usize = 16;
+    let (mut world, mut writes) = (cluster_with(1, 3, "distributed by (id)"), 0);
+    let group = world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.id());
+    world.expect(0, DDL, &[("update t set pad = null; create unique index on t (k)", "CREATE")]);
+    let is_bigint = "select 'is ' || (pg_typeof(id) = 'bigint'::regtype) from t limit 1";
+    let mut events = 0;
+    for run in 0..=2 * KILLS {
+        let victim = 1 + run % 2;
+        let was_bigint = world.returns(0, IDLE, is_bigint, "is true");
+        world.transfer_leadership(group, 1);
+        let session = ConnId(100 + run as u64);
+        world.connect(2, session);
+        let ty = if was_bigint { "int" } else { "bigint" };
+        world.query(2, session, &format!("alter table t alter id type {ty}"));
+        // The first run only counts the events.
+        let (mut step, kill_at) = (0, (run > 0).then(|| 1 + events * (run - 1) / (2 * KILLS)));
+        while world.nodes[2].instance.is_some() && !world.is_ready(2, session) {
+            run_write(&mut world, &mut writes, &mut |world| {
+                step += 1;
+                if Some(step) == kill_at {
+                    world.kill(victim);
+                }
+            });
+        }
+        events = if run == 0 { step } else { events };
+        if world.nodes[2].instance.is_some() {
+            world.assert_received(2, session, "ALTER TABLE");
+            world.expect(0, IDLE, &[(is_bigint, &format!("is {}", !was_bigint))]);
+        }
+        if world.nodes[victim].instance.is_none() {
+            world.start(victim);
+        }
         world.run(Duration::from_secs(5));
         assert_intact(&mut world);
     }

@@ -44,11 +44,13 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
     ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }
-    // A concurrent build needs room for a few pages of them, but not for all.
+    // The rows must store this expression. A plain build updates them in place, and needs room for
+    // a few pages of them. A concurrent build copies them all.
     let counted = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
     set_memory(&world, 0, (counted + (4 << 20)) / 85 * 100);
     let statements = [
-        ("create index concurrently by_call on t (stored(k))", "CREATE INDEX"),
+        ("create index concurrently by_call on t (stored(k))", "C53200"),
+        ("create index by_call on t (stored(k))", "CREATE INDEX"),
         ("select 'is ' || indisvalid from pg_index where indexrelid = 'by_call'::regclass", "is t"),
     ];
     world.expect(0, DDL, &statements);

@@ -1,5 +1,7 @@
-//! The catalog changes of `CREATE INDEX CONCURRENTLY`, each of which commits separately (PostgreSQL
-//! manual, "Building Indexes Concurrently").
+//! The catalog changes of an index that is built while writers continue.
+//!
+//! Such a build is one online change. The previous release instead commits the index as invalid and
+//! then validates it, and sends those stages to the ring leader during a rolling upgrade.
 
 use std::sync::Arc;
 
@@ -22,12 +24,17 @@ pub enum IndexStage {
     Validate(IndexId),
     /// Drops the index if it is still invalid.
     Abandon(IndexId),
+    /// Adds the index as valid. If the rows must store its expressions, the table is rewritten,
+    /// because only writers could update them in place.
+    Online(Box<CreateIndexRequest>),
 }
 
 wire_enum!(IndexStage {
     0 = Add { request, may_update_rows },
     1 = Validate(index),
     2 = Abandon(index),
+    #[since(5)]
+    3 = Online(request),
 });
 
 /// The way in which a new index treats the existing rows.
@@ -38,6 +45,8 @@ pub(super) enum IndexBuild {
     Concurrent {
         may_update_rows: bool,
     },
+    /// See [`IndexStage::Online`].
+    Online,
 }
 
 /// Returns the last column of `index` that the rows of `old` may lack although storage cannot
@@ -59,6 +68,7 @@ impl Resolver<'_> {
                 request,
                 IndexBuild::Concurrent { may_update_rows: *may_update_rows },
             ),
+            IndexStage::Online(request) => self.create_index(request, IndexBuild::Online),
             IndexStage::Validate(id) => self.validate_index(*id),
             IndexStage::Abandon(id) => {
                 let Some((table, index)) = self.invalid_index(*id) else { return Ok(None) };

@@ -424,8 +424,11 @@ impl Resolver<'_> {
         let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
         let mut builder = TableBuilder::new(table);
         self.add_index(&mut builder, index, expressions)?;
+        if build == IndexBuild::Online && !builder.table.is_partitioned() {
+            builder.rewrite_for_last_index();
+        }
         let is_concurrent = match build {
-            IndexBuild::InTransaction => false,
+            IndexBuild::InTransaction | IndexBuild::Online => false,
             // The rows that have yet to be updated have NULL keys, which must conflict with none.
             IndexBuild::Concurrent { may_update_rows } => {
                 !builder.has_unfilled_index || may_update_rows && !request.nulls_not_distinct

@@ -160,6 +160,17 @@ impl TableBuilder {
         check_column_count(self.table.columns.len())
     }
 
+    /// Makes a rewrite compute the expressions of the last index, if existing rows must store them.
+    pub fn rewrite_for_last_index(&mut self) {
+        let Some(index) = self.table.indexes.last().filter(|_| self.has_unfilled_index) else {
+            return;
+        };
+        let columns = index.columns.iter().map(|key| key.column);
+        for column in Vec::from_iter(columns.filter(|at| self.table.is_expression(*at))) {
+            self.convert(column, ColumnValueSource::Null);
+        }
+    }
+
     /// Sets the source of a column's values in existing rows.
     pub fn set_values(&mut self, column: ColumnIndex, values: ColumnValueSource) {
         self.values[usize::from(column)] = values;

@@ -6,18 +6,20 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::Expr;
+use basalt_catalog::ddl::HIDDEN_KEY_COLUMN;
+use basalt_expr::function::Body;
+use basalt_expr::{Expr, Volatility};
 use basalt_plan::{RowCheckStep, layout_of};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::user_type::DomainDef;
 use basalt_types::write_block::BlockBuilder;
-use basalt_types::{Datum, RowRef, RowWrite, SqlType};
+use basalt_types::{Datum, RowRef, SqlType};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::ExecContext;
 use crate::constraints::constraint_errors;
-use crate::remote::prefetch;
 use crate::write::row_builder::DerivedRow;
 use crate::write::row_rules::RowRules;
 
@@ -33,6 +35,8 @@ pub struct TableRewrite {
     encoded: Vec<u8>,
     key: Vec<u8>,
     pub sequence_columns: Vec<SequenceColumn>,
+    /// The position of the hidden key, if the table loses its primary key.
+    new_hidden_key: Option<usize>,
     checks: Vec<RowCheckStep>,
     /// Whether the table, or an ancestor, is becoming a partition.
     is_attach: bool,
@@ -55,9 +59,15 @@ impl TableRewrite {
     pub fn new(
         from: &TableRef,
         into: TableRef,
-        columns: Vec<Expr>,
+        mut columns: Vec<Expr>,
         converted: &[ColumnIndex],
     ) -> SqlResult<TableRewrite> {
+        let new_hidden_key = into.columns.iter().zip(&columns).position(|(column, value)| {
+            column.hidden && column.name == HIDDEN_KEY_COLUMN && value.is_volatile()
+        });
+        if let Some(at) = new_hidden_key {
+            columns[at] = Expr::null(SqlType::Uuid);
+        }
         let constraints = constraints_to_validate(from, &into, converted)?;
         let mut generated = RowCheckStep::for_generated_columns(&into)?;
         let is_kept = |at| keeps_generated_values(from, &into, &columns, converted, at);
@@ -77,6 +87,7 @@ impl TableRewrite {
             layout,
             columns,
             sequence_columns: Vec::new(),
+            new_hidden_key,
             checks,
             key: Vec::new(),
         })
@@ -107,11 +118,21 @@ impl TableRewrite {
     /// [version](basalt_types::schema::ColumnDef::ROW_VERSION).
     pub fn is_repeatable(&self) -> bool {
         // Generated columns and index expressions call only immutable functions.
-        let mut constraints = self.checks.iter().filter(|check| check.generates.is_none());
-        !self.depends_on_order()
-            && !self.columns.iter().any(Expr::is_volatile)
-            && !constraints
-                .any(|check| check.condition.calls_user_code() || check.condition.is_volatile())
+        let constraints = self.checks.iter().filter(|check| check.generates.is_none());
+        let mut values = self.columns.iter().chain(constraints.map(|check| &check.condition));
+        // A stable function of a user can read tables, which other transactions change.
+        let may_vary = |value: &Expr| {
+            value.has_call(|function| match function.body {
+                Body::User(_) => function.volatility != Volatility::Immutable,
+                _ => function.volatility == Volatility::Volatile,
+            })
+        };
+        self.sequence_columns.is_empty() && !values.any(may_vary)
+    }
+
+    /// Returns whether the rows are only validated, and keep their storage.
+    pub fn only_validates(&self) -> bool {
+        self.columns.is_empty()
     }
 
     /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the
@@ -161,6 +182,10 @@ impl TableRewrite {
         }
         let old = RowRef::new(&self.from_layout, row)?;
         self.new.compute(old, context).map_err(reword)?;
+        if let Some(at) = self.new_hidden_key {
+            let key = derive_hidden_key(&self.from, old, self.into.id.0.into())?;
+            self.new.decode(old, std::iter::empty())?[at] = key;
+        }
         let is_plain = self.sequence_columns.is_empty() && self.checks.is_empty();
         let row = if is_plain && self.new.encode(old, rules, &mut self.encoded)? {
             self.new.decode(old, self.into.primary_key.iter().map(|column| usize::from(*column)))?
@@ -180,28 +205,16 @@ impl TableRewrite {
     }
 }
 
-/// Returns those `writes` to `table` whose rows still exist and do not store `column`.
-///
-/// # Errors
-/// Any error of a read.
-pub fn writes_to_unfilled_rows(
-    table: &TableDef,
-    column: ColumnIndex,
-    writes: &[RowWrite],
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<RowWrite>> {
-    for write in writes {
-        prefetch::announce(context, |context| context.reader.get(table, write.bucket, &write.key));
+/// Returns a hidden key for the `row` of `table` that depends only on its old key and on `seed`. An
+/// online change can therefore find the converted row again.
+fn derive_hidden_key(table: &TableDef, row: RowRef<'_>, seed: u64) -> SqlResult<Datum> {
+    let mut hash = u128::from(seed);
+    for column in &table.primary_key {
+        let value = row.raw(usize::from(*column))?;
+        let value = value.map_or(0, |value| xxh3_128_with_seed(value, seed));
+        hash = xxh3_128_with_seed([hash, value].map(u128::to_le_bytes).as_flattened(), seed);
     }
-    let (layout, mut needed) = (layout_of(table), Vec::new());
-    for write in writes {
-        if let Some(row) = context.reader.get(table, write.bucket, &write.key)?
-            && !RowRef::new(&layout, &row)?.has_bytes(column.into())
-        {
-            needed.push(write.clone());
-        }
-    }
-    Ok(needed)
+    Ok(Datum::Uuid(hash.to_be_bytes()))
 }
 
 /// Returns whether a rewrite copies the generated column of `into` at position `at` instead of

@@ -238,8 +238,7 @@ impl ShardReplica {
         if let Some(log) = &mut self.mirror_log {
             log.push(entry);
         }
-        if entry.kind == EntryKind::Normal && ShardEntry::is_schema(&entry.data) {
-            self.apply_schema(&entry.data);
+        if is_normal && ShardEntry::is_schema(&entry.data) && self.apply_schema(&entry.data) {
             self.schema_changed_at = entry.index;
         }
         self.ledger.committed(entry.index);
@@ -444,6 +443,7 @@ impl ShardReplica {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
             self.ledger.undo_above(keep);
             self.history.undo_above(keep);
+            self.fills.undo_above(keep);
             self.formats.undo_above(keep);
             self.rollback_target = Some(keep);
             self.continue_rollback();

@@ -46,12 +46,13 @@ impl ShardReplica {
         self.replace_store(Store::with_work(self.store.work()));
     }
 
-    /// Applies `op` and returns `true` if this is a mirror and `op` defines a cold table. The store
-    /// ignores the writes to a table that it does not have.
+    /// Applies `op` and returns `true` if this is a mirror and `op` defines a cold table or takes
+    /// a checkpoint. The store ignores the writes to a table that it does not have.
     pub(super) fn omits_cold_table(&mut self, op: &StorageOp) -> bool {
         let (table, storage) = match op {
             StorageOp::PutTable(table) | StorageOp::BuildIndex { table, .. } => (table, None),
             StorageOp::SwapIn { table, storage } => (table, Some(*storage)),
+            StorageOp::Checkpoint { .. } => return self.is_mirror,
             StorageOp::DropTable(_) | StorageOp::PutDraft { .. } => return false,
         };
         let is_omitted = self.is_mirror && table.is_cold();

@@ -43,6 +43,13 @@ impl ShardReplica {
         &self.drafts
     }
 
+    /// Returns the replicated state of the draft of the transaction `id`, which the ring entry at
+    /// `opened_at` has opened. It is empty at first.
+    pub fn draft_state(&self, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
+        let (tables, fenced, held) = Default::default();
+        self.drafts.get(&id).cloned().unwrap_or(ShardDraft { opened_at, tables, fenced, held })
+    }
+
     /// Returns the transaction whose prepared schema change has fenced `table`, if any.
     pub fn fenced_by(&self, table: TableId) -> Option<TransactionId> {
         let found = self.drafts.iter().find(|(_, draft)| draft.fenced.contains_key(&table));
@@ -122,7 +129,13 @@ impl ShardReplica {
 
     /// Returns the private storage that uncommitted transactions may have filled.
     pub fn filled_tables(&self) -> impl Iterator<Item = TableId> {
-        self.filled_tables.iter().copied()
+        self.fills.tables()
+    }
+
+    /// Returns the index of the last entry that has filled any of `tables`, which is 0 if there is
+    /// none. Returns `None` if that entry precedes the snapshot of this replica.
+    pub fn last_fill(&self, tables: &[TableId]) -> Option<LogIndex> {
+        self.fills.last(tables)
     }
 
     /// Applies the `writes` of the fill at `index`.
@@ -132,7 +145,9 @@ impl ShardReplica {
         timestamp: Timestamp,
         writes: &WriteBlock,
     ) {
-        self.filled_tables.extend(writes.write_at(0).map(|write| write.table));
+        if let Some(write) = writes.write_at(0) {
+            self.fills.add(write.table, index, self.applied);
+        }
         self.store.fill(index, timestamp, writes);
     }
 
@@ -341,9 +356,10 @@ impl ShardReplica {
         self.index_builds.iter().any(|build| build.is_awaited)
     }
 
-    /// Applies the committed schema entry `data`.
-    pub(super) fn apply_schema(&mut self, data: &bytes::Bytes) {
+    /// Applies the committed schema entry `data`. Returns `false` if it only takes a checkpoint.
+    pub(super) fn apply_schema(&mut self, data: &bytes::Bytes) -> bool {
         let (version, SchemaChange(ops)) = decode_schema_entry(data);
+        let is_change = !matches!(ops.last(), Some(StorageOp::Checkpoint { .. }));
         assert!(
             version >= self.schema,
             "schema version decreases from {} to {version}",
@@ -376,16 +392,24 @@ impl ShardReplica {
                     for table in
                         self.drafts.remove(&transaction).into_iter().flat_map(|draft| draft.tables)
                     {
-                        if self.filled_tables.remove(&table) {
+                        if self.fills.remove(table) {
                             self.store.renew_generation(table);
                         }
                     }
                     // A draft that was never prepared leaves the rows that it has staged.
                     self.feed.take_undecided(transaction);
+                    self.checkpoints.remove(transaction);
+                }
+                StorageOp::Checkpoint { transaction, table } => {
+                    // The replica that has proposed the entry may have applied later writes.
+                    let is_ahead = self.speculated > self.applied;
+                    let newest = if is_ahead { self.clock.last() } else { self.applied_at };
+                    self.checkpoints.add(&mut self.store, (transaction, table), newest);
                 }
             }
         }
         self.build_indexes(self.index_rows);
+        is_change
     }
 
     /// Advances the index builds by about `rows` rows in total.

@@ -14,15 +14,14 @@ use std::rc::Rc;
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
-use basalt_session::Call;
 use basalt_shard::TURN_ROWS;
 use basalt_types::write_block::BlockBuilder;
 
-use super::source::{read_source, source_groups};
+use super::participants::Participants;
+use super::source::source_groups;
 use super::table_copy::{TableCopy, UnstoredRows};
 use crate::ddl::filler::Filler;
 use crate::ddl::message::{DraftRequest, OnlineReport, RowPosition, SourceRequest};
-use crate::txn::locks::table_owners::Owners;
 use crate::wait;
 
 /// The number of duplicate keys after a round above which the change fails at once. Only a
@@ -31,21 +30,21 @@ const DUPLICATE_KEYS_MAX: usize = 10_000;
 /// The number of changed keys in a round below which the next round is short enough for writers to
 /// wait for it.
 const SHORT_ROUND_KEYS: u64 = 200;
+/// The number of pages after which a scan that buffers no rows catches up.
+const PAGES_PER_ROUND: u64 = 256;
 
 /// The share of a table that one replica set has.
 struct Source {
     /// The position of the table in [`Copier::copies`].
     copy: usize,
     group: GroupId,
-    round: u64,
     /// The last row that the scan has passed, or `None` once it is complete.
     scanned_until: Option<RowPosition>,
 }
 
 /// The state of an online change on the instance of its session.
 pub struct Copier<'a> {
-    pub owners: Owners<'a>,
-    pub call: &'a Call<'a>,
+    pub participants: Participants<'a>,
     copies: Vec<TableCopy>,
     /// The sources whose scans have begun.
     sources: Vec<Source>,
@@ -57,11 +56,11 @@ pub struct Copier<'a> {
 impl<'a> Copier<'a> {
     /// Starts reporting the progress of `copies`, whose tables have about `rows_total` rows.
     pub fn new(
-        owners: Owners<'a>,
-        call: &'a Call<'a>,
+        participants: Participants<'a>,
         copies: Vec<TableCopy>,
         rows_total: u64,
     ) -> Copier<'a> {
+        let Participants { owners, call, .. } = participants;
         let started = owners.instance.borrow().env.now.wall.since_2000();
         let progress = owners.instance.borrow_mut().monitor.begin_rewrite(RewriteProgress {
             pid: call.context.values.backend_pid,
@@ -74,7 +73,7 @@ impl<'a> Copier<'a> {
             rows_changed: 0,
         });
         let (filler, duplicates) = (Filler::new(owners), UnstoredRows::default());
-        Copier { owners, call, copies, sources: Vec::new(), filler, duplicates, progress }
+        Copier { participants, copies, sources: Vec::new(), filler, duplicates, progress }
     }
 
     fn report(&self, update: impl FnOnce(&mut RewriteProgress)) {
@@ -87,8 +86,9 @@ impl<'a> Copier<'a> {
         self.report(|progress| progress.phase = phase);
     }
 
-    /// Scans all tables into their copies.
+    /// Creates the copies, scans all tables into them, and scans their local keys.
     pub async fn copy_rows(&mut self) -> SqlResult<()> {
+        self.participants.install().await?;
         for copy in 0..self.copies.len() {
             let table = self.copies[copy].old.clone();
             // A partitioned table has no rows of its own.
@@ -96,32 +96,43 @@ impl<'a> Copier<'a> {
                 continue;
             }
             self.report(|progress| progress.table = table.id);
-            for group in source_groups(self.owners, &table) {
-                self.scan(copy, group).await?;
+            for group in source_groups(self.participants.owners, &table) {
+                self.participants.advance(&[(group, table.id)]).await?;
+                self.sources.push(Source { copy, group, scanned_until: None });
+                if self.copies[copy].needs_scan() {
+                    self.scan_last_source().await?;
+                }
             }
         }
-        self.flush().await
+        self.flush().await?;
+        for copy in 0..self.copies.len() {
+            for key in 0..self.copies[copy].local_keys.len() {
+                self.scan_key(copy, key).await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Scans the share of `group` in the table at position `copy`. Its last rows stay buffered.
-    async fn scan(&mut self, copy: usize, group: GroupId) -> SqlResult<()> {
+    /// Scans the source that was added last. Its last rows stay buffered.
+    async fn scan_last_source(&mut self) -> SqlResult<()> {
+        let Participants { owners, call, .. } = self.participants;
+        let source = self.sources.len() - 1;
+        let Source { copy, group, .. } = self.sources[source];
         let (table, time) = (self.copies[copy].old.id, self.progress.get().started);
-        self.read(group, SourceRequest::Advance { table, round: 1 }).await?;
-        let source = self.sources.len();
-        self.sources.push(Source { copy, group, round: 1, scanned_until: None });
-        let mut after = None;
+        let (mut after, mut pages) = (None, 0_u64);
         loop {
-            self.call.interrupt.check()?;
-            let page = self.read(group, SourceRequest::Rows { table, after }).await?;
-            let blocks = self.copies[copy].derive(self.owners, self.call, time, &page.rows).await?;
+            let page = self.participants.read(group, SourceRequest::Rows { table, after }).await?;
+            let blocks = self.copies[copy].derive(owners, call, time, &page.rows).await?;
             self.copies[copy].count_scanned(&blocks);
             for block in &blocks {
                 self.filler.push(block);
             }
             self.report(|progress| progress.rows_copied += page.rows.len() as u64);
             self.sources[source].scanned_until.clone_from(&page.next);
+            pages += 1;
             // A snapshot that lasted for the whole scan would retain too many row versions.
             if self.filler.is_full()
+                || blocks.is_empty() && pages.is_multiple_of(PAGES_PER_ROUND)
                 || basalt_runtime::buggify!("schema: an online change catches up during its scan")
             {
                 self.flush().await?;
@@ -134,18 +145,45 @@ impl<'a> Copier<'a> {
         }
     }
 
-    async fn read(&self, group: GroupId, request: SourceRequest) -> SqlResult<OnlineReport> {
-        self.owners.transaction.next_attempt();
-        read_source(self.owners, group, request).await
+    /// Scans the local key at position `key` of the table at position `copy`.
+    async fn scan_key(&mut self, copy: usize, key: usize) -> SqlResult<()> {
+        let (table, mut pages) = (self.copies[copy].new.clone(), 0_u64);
+        let shows_progress = key == 0 && !self.copies[copy].needs_scan();
+        for group in source_groups(self.participants.owners, &table) {
+            let mut after = None;
+            loop {
+                let checked = &mut self.copies[copy].local_keys[key];
+                let rows;
+                (rows, after) =
+                    checked.scan_page(&mut self.participants, &table, (group, after)).await?;
+                pages += 1;
+                if checked.suspect_count() > DUPLICATE_KEYS_MAX
+                    || pages.is_multiple_of(PAGES_PER_ROUND)
+                {
+                    self.catch_up().await?;
+                }
+                if shows_progress {
+                    self.report(|progress| progress.rows_copied += rows);
+                }
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
-    /// Stores the buffered writes.
+    /// Stores the buffered writes, which must be either all deletes or all rows.
     async fn flush(&mut self) -> SqlResult<()> {
-        for block in self.filler.flush_patches().await? {
-            basalt_runtime::sometimes!("schema: an online change holds a duplicate key");
-            wait::yield_if_slice_spent(self.owners.instance).await;
-            self.owners.instance.borrow().env.charge_rows(block.len());
-            self.duplicates.add(&block);
+        let instance = self.participants.owners.instance;
+        while let Some(block) = self.filler.next_block().await {
+            self.participants.patch(&block).await?;
+            for block in std::mem::take(&mut self.participants.duplicates) {
+                basalt_runtime::sometimes!("schema: an online change holds a duplicate key");
+                wait::yield_if_slice_spent(instance).await;
+                instance.borrow().env.charge_rows(block.len());
+                self.duplicates.add(&block);
+            }
         }
         Ok(())
     }
@@ -153,6 +191,9 @@ impl<'a> Copier<'a> {
     /// Stores `rows`, or keeps them as duplicates.
     async fn store(&mut self, mut rows: UnstoredRows) -> SqlResult<()> {
         while let Some(block) = rows.take_block(TURN_ROWS) {
+            for copy in &mut self.copies {
+                copy.check_stored_rows(&block)?;
+            }
             self.filler.push(&block);
             self.flush().await?;
         }
@@ -176,7 +217,9 @@ impl<'a> Copier<'a> {
     pub async fn catch_up(&mut self) -> SqlResult<u64> {
         self.refresh_transaction().await?;
         let changed = self.run_round().await?;
-        if self.duplicates.key_count() > DUPLICATE_KEYS_MAX {
+        let local_keys = self.copies.iter().flat_map(|copy| &copy.local_keys);
+        let suspects: usize = local_keys.map(|key| key.suspect_count()).sum();
+        if self.duplicates.key_count() + suspects > DUPLICATE_KEYS_MAX {
             self.check_no_duplicates()?;
         }
         Ok(changed)
@@ -184,40 +227,41 @@ impl<'a> Copier<'a> {
 
     /// Begins a new attempt on all replica sets of the change. That frees the row versions that the
     /// transaction's own snapshots retain, and releases the locks of an attempt that has failed.
-    pub async fn refresh_transaction(&self) -> SqlResult<()> {
-        let (owners, transaction) = (self.owners, self.owners.transaction);
+    pub async fn refresh_transaction(&mut self) -> SqlResult<()> {
+        let owners = self.participants.owners;
+        let transaction = owners.transaction;
         let groups = owners.with_draft(|draft, _| Vec::from_iter(draft.groups.clone()))?;
         transaction.next_attempt();
         let request = |group| DraftRequest::Refresh { transaction: transaction.progress(group) };
-        owners.round(&groups, request).await.map(drop)
+        let refreshed = owners.round(&groups, request).await;
+        self.participants.survive(refreshed).await.map(drop)
     }
 
-    /// Runs the last round, after writers have been locked out, and returns the complete copies.
+    /// Runs the last round, after writers have been locked out. Returns `false` if a failover has
+    /// let them in again.
     ///
     /// # Errors
     /// `23505` if two rows have the same key.
-    pub async fn finish(mut self) -> SqlResult<Vec<TableCopy>> {
+    pub async fn finish(&mut self) -> SqlResult<bool> {
         self.run_round().await?;
-        self.check_no_duplicates()?;
-        Ok(self.copies)
+        if self.participants.locked_after.is_none() {
+            return Ok(false);
+        }
+        self.check_no_duplicates().map(|()| true)
+    }
+
+    pub fn into_copies(self) -> Vec<TableCopy> {
+        self.copies
     }
 
     /// Moves all snapshots forward and applies the changes. The buffer must be empty. Returns the
     /// number of changed keys.
     async fn run_round(&mut self) -> SqlResult<u64> {
-        self.call.interrupt.check()?;
-        for source in &mut self.sources {
-            source.round += 1;
-        }
-        self.owners.transaction.next_attempt();
-        let advance = |source: &Source| {
-            let (table, round) = (self.copies[source.copy].old.id, source.round);
-            read_source(self.owners, source.group, SourceRequest::Advance { table, round })
-        };
-        let reports = wait::join(self.sources.iter().map(advance)).await;
+        self.participants.call.interrupt.check()?;
+        let capture = |source: &Source| (source.group, self.copies[source.copy].old.id);
+        let captures = Vec::from_iter(self.sources.iter().map(capture));
         let mut changed = 0;
-        for (source, report) in reports.into_iter().enumerate() {
-            let keys = report?.changed_keys;
+        for (source, keys) in self.participants.advance(&captures).await?.into_iter().enumerate() {
             if keys > 0 {
                 self.apply_changes(source).await?;
             }
@@ -226,6 +270,11 @@ impl<'a> Copier<'a> {
         if changed > 0 {
             let duplicates = std::mem::take(&mut self.duplicates);
             self.store(duplicates).await?;
+        }
+        for copy in &mut self.copies {
+            for key in &mut copy.local_keys {
+                key.probe(&mut self.participants, &copy.new).await?;
+            }
         }
         Ok(changed)
     }
@@ -238,7 +287,7 @@ impl<'a> Copier<'a> {
         let mut after = None;
         loop {
             let request = SourceRequest::Changes { table, after, until: until.clone() };
-            let page = self.read(group, request).await?;
+            let page = self.participants.read(group, request).await?;
             self.replace_rows(copy, &page).await?;
             let rows = page.rows.len().max(page.old_rows.len());
             self.report(|progress| progress.rows_changed += rows as u64);
@@ -252,12 +301,13 @@ impl<'a> Copier<'a> {
     /// Replaces what the old rows of `page` have contributed to the copies of the table at position
     /// `copy` with what its current rows do.
     async fn replace_rows(&mut self, copy: usize, page: &OnlineReport) -> SqlResult<()> {
-        let (owners, call, time) = (self.owners, self.call, self.progress.get().started);
-        let table = &mut self.copies[copy];
+        let Participants { owners, call, .. } = self.participants;
+        let (table, time) = (&mut self.copies[copy], self.progress.get().started);
         let mut added = UnstoredRows::default();
         for block in table.derive(owners, call, time, &page.rows).await? {
             added.add(&block);
         }
+        table.check_changed_rows(&page.rows)?;
         for block in table.derive(owners, call, time, &page.old_rows).await? {
             let mut deletes = BlockBuilder::default();
             for write in block.iter() {
@@ -274,7 +324,14 @@ impl<'a> Copier<'a> {
 
     /// Fails with `23505` if there is a duplicate.
     fn check_no_duplicates(&self) -> SqlResult<()> {
-        let Some((storage, row)) = self.duplicates.first() else { return Ok(()) };
+        let Some((storage, row)) = self.duplicates.first() else {
+            for copy in &self.copies {
+                for key in &copy.local_keys {
+                    key.violation(&copy.new)?.map_or(Ok(()), Err)?;
+                }
+            }
+            return Ok(());
+        };
         for copy in &self.copies {
             if let Some(error) = copy.duplicate_error(storage, row)? {
                 return Err(error);

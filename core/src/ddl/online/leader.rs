@@ -1,30 +1,35 @@
 //! A replica set leader's part in an online change: reading the
-//! [captured](basalt_shard::table_capture) tables, and finding the duplicates in a patch.
+//! [captured](basalt_shard::table_capture) tables, and searching local indexes for duplicate keys.
 
 use basalt_base::{
-    LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress, UserId,
+    IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
+    UserId,
 };
+use basalt_exec::key_encoding::prefix_range;
 use basalt_exec::{KeyRange, Reader, ScanPosition, ScanRequest, ScanSource};
 use basalt_runtime::memory::{MemoryDemand, MemoryUse};
 use basalt_session::Interrupt;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
-use basalt_shard::table_capture::TableCapture;
+use basalt_shard::schema_change::{SchemaChange, StorageOp};
+use basalt_shard::table_capture::{TableCapture, changes_lost};
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::{ShardReplica, TURN_ROWS};
-use basalt_storage::Store;
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Pins;
-use basalt_types::schema::TableDef;
-use basalt_types::write_block::{BlockBuilder, WriteBlock};
+use basalt_types::schema::{IndexDef, TableDef};
+use bytes::Bytes;
 
-use crate::cold::read::{CONCURRENT_READS, find_existing, load};
+use super::unique_keys::UniqueKeys;
+use crate::cold::read::{CONCURRENT_READS, load};
 use crate::ddl::message::{DraftStatus, OnlineReport, RowPosition, SourceRequest};
-use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::txn::remote::remote_read::{PAGE_BYTES, PageSize, scan_page};
 use crate::wait;
+
+/// The number of index entries that one step of a probe examines.
+const PROBED_ROWS: usize = 4;
 
 /// The outcome of one attempt to execute a [`SourceRequest`].
 enum Outcome {
@@ -82,12 +87,34 @@ fn attempt(
     let done = |report| Outcome::Done(report, LogIndex(0));
     match request {
         SourceRequest::Measure { tables } => measure(state, tables).map(done),
-        SourceRequest::Advance { table, round } => {
+        SourceRequest::OwnWrites { tables } => {
+            let writes = state.transactions.writes_of(progress.id).ok_or_else(transaction_lost)?;
+            let written = tables.iter().filter(|table| writes.table(**table).is_some());
+            Ok(done(OnlineReport { changed_keys: written.count() as u64, ..Default::default() }))
+        }
+        SourceRequest::Advance { table, round, opened_at } => {
+            advance(state, (progress.id, *table), *round, *opened_at)
+        }
+        SourceRequest::Resume { table, position } => {
             let (transactions, shard) = state.transactions_and_shard()?;
             let capture = transactions.capture_mut(progress.id, *table);
-            let keys = capture.ok_or_else(transaction_lost)?.advance(shard, *table, *round)?;
-            let report = |keys| OnlineReport { changed_keys: keys as u64, ..Default::default() };
-            Ok(keys.map_or(Outcome::Delayed, |keys: usize| done(report(keys))))
+            capture.ok_or_else(transaction_lost)?.resume(
+                shard,
+                (progress.id, *table),
+                *position,
+            )?;
+            Ok(done(OnlineReport::default()))
+        }
+        SourceRequest::LastPatch { tables } => {
+            let (_, shard) = state.transactions_and_shard()?;
+            let patched = shard.last_fill(tables).ok_or_else(changes_lost)?;
+            Ok(Outcome::Done(OnlineReport { patched, ..Default::default() }, patched))
+        }
+        SourceRequest::ScanIndex { table, index, after } => {
+            LocalIndex::find(state, *table, *index)?.scan(after.clone())
+        }
+        SourceRequest::ProbeIndex { table, index, keys } => {
+            LocalIndex::find(state, *table, *index)?.probe(keys)
         }
         SourceRequest::Rows { table, after } => {
             SourceTable::find(state, progress.id, *table)?.read_rows(after.clone())
@@ -97,6 +124,71 @@ fn attempt(
                 .read_changes(after.as_ref(), until.as_ref())
         }
     }
+}
+
+/// Executes [`SourceRequest::Advance`] for a transaction whose draft was opened at `opened_at`.
+fn advance(
+    state: &mut State,
+    (transaction, table): (TransactionId, TableId),
+    round: u64,
+    opened_at: LogIndex,
+) -> SqlResult<Outcome> {
+    let now = state.env.now;
+    let (transactions, shard) = state.transactions_and_shard()?;
+    let capture = transactions.capture_mut(transaction, table).ok_or_else(transaction_lost)?;
+    let has_successor = shard.group.membership().voters.len() > 1;
+    if has_successor
+        && !shard.has_pending_schema_change()
+        && capture.begin_checkpoint(round, now.mono)
+    {
+        // The draft frees the checkpoints, and keeps the buckets in place during a failover.
+        let draft = Some(shard.draft_state(transaction, opened_at));
+        let ops = vec![
+            StorageOp::PutDraft { transaction, draft },
+            StorageOp::Checkpoint { transaction, table },
+        ];
+        shard
+            .propose_schema(now, shard.schema, &SchemaChange(ops))
+            .map_err(|_| transaction_lost())?;
+    }
+    let Some(keys) = capture.advance(shard, table, round)? else { return Ok(Outcome::Delayed) };
+    let (snapshot, mut observed) = (capture.current(&shard.store)?.timestamp, LogIndex(0));
+    if has_successor {
+        // The snapshot must be the same on the next leader, so no write in it may be rolled back,
+        // and no later write may get a timestamp within it.
+        shard.advance_stamp(now, snapshot).map_err(|_| transaction_lost())?;
+        observed = shard.group.last_index();
+    }
+    let report = OnlineReport { changed_keys: keys as u64, snapshot, ..OnlineReport::default() };
+    Ok(Outcome::Done(report, observed))
+}
+
+/// Returns a reader of the replica set's rows as of `snapshot`. Its reads are not validated.
+fn reader(state: &State, snapshot: Timestamp) -> SqlResult<StoreReader<'_>> {
+    let ring = &state.replicas.ring.as_ref().ok_or_else(transaction_lost)?.state;
+    let reader = StoreReader::new(state.replicas.shard.as_ref(), ring, UserId(0), &[], snapshot);
+    Ok(reader.with_coverage(BucketCoverage::Owned))
+}
+
+/// The rows of a page, and the position that the next page follows unless this is the last.
+type Page = (Vec<Bytes>, Option<RowPosition>);
+
+/// Returns the page of `request` that follows `after`, or the disk reads that it needs first.
+fn read_page(
+    state: &State,
+    reader: &StoreReader<'_>,
+    request: &ScanRequest<'_>,
+    after: Option<RowPosition>,
+) -> SqlResult<Result<Page, ColdWait>> {
+    let position = ScanPosition { after, ..ScanPosition::default() };
+    let rows = state.env.config.limits.page_rows;
+    let size = PageSize { rows, min_rows: rows / 4 };
+    let scanned = reader.or_wait(scan_page(reader, request, position, size, |_| Ok(())))?;
+    Ok(scanned.map(|(page, examined)| {
+        state.env.charge_rows(examined);
+        assert!(page.done || page.after.is_some(), "an incomplete scan has no position");
+        (page.rows, page.after.filter(|_| !page.done))
+    }))
 }
 
 /// Returns the sizes of `tables`, and the memory that new rows can get.
@@ -133,16 +225,9 @@ impl<'a> SourceTable<'a> {
         Ok(SourceTable { state, shard, table, capture })
     }
 
-    /// Returns a reader of the rows as of `snapshot`. Its reads are not validated.
-    fn reader(&self, snapshot: Timestamp) -> SqlResult<StoreReader<'a>> {
-        let ring = &self.state.replicas.ring.as_ref().ok_or_else(transaction_lost)?.state;
-        let reader = StoreReader::new(Some(self.shard), ring, UserId(0), &[], snapshot);
-        Ok(reader.with_coverage(BucketCoverage::Owned))
-    }
-
     /// Executes [`SourceRequest::Rows`].
     fn read_rows(&self, after: Option<RowPosition>) -> SqlResult<Outcome> {
-        let reader = self.reader(self.capture.current(&self.shard.store)?.timestamp)?;
+        let reader = reader(self.state, self.capture.current(&self.shard.store)?.timestamp)?;
         let request = ScanRequest {
             table: self.table,
             source: ScanSource::AllBuckets,
@@ -150,18 +235,11 @@ impl<'a> SourceTable<'a> {
             skips_validation: true,
             filter: None,
         };
-        let position = ScanPosition { after, ..ScanPosition::default() };
-        let rows = self.state.env.config.limits.page_rows;
-        let size = PageSize { rows, min_rows: rows / 4 };
-        let scanned = scan_page(&reader, &request, position, size, |_| Ok(()));
-        let (page, examined) = match reader.or_wait(scanned)? {
-            Ok(scanned) => scanned,
+        let (rows, next) = match read_page(self.state, &reader, &request, after)? {
+            Ok(page) => page,
             Err(wait) => return Ok(Outcome::OnDisk(wait)),
         };
-        self.state.env.charge_rows(examined);
-        assert!(page.done || page.after.is_some(), "an incomplete scan has no position");
-        let next = page.after.filter(|_| !page.done);
-        let report = OnlineReport { rows: page.rows, next, ..OnlineReport::default() };
+        let report = OnlineReport { rows, next, ..OnlineReport::default() };
         Ok(Outcome::Done(report, reader.observed()))
     }
 
@@ -173,7 +251,8 @@ impl<'a> SourceTable<'a> {
     ) -> SqlResult<Outcome> {
         let (store, table) = (&self.shard.store, self.table);
         let (previous, current) = (self.capture.previous(store)?, self.capture.current(store)?);
-        let readers = [self.reader(previous.timestamp)?, self.reader(current.timestamp)?];
+        let readers =
+            [reader(self.state, previous.timestamp)?, reader(self.state, current.timestamp)?];
         let page_rows = self.state.env.config.limits.page_rows.min(TURN_ROWS);
         let count = if table.is_cold() { page_rows.min(CONCURRENT_READS) } else { page_rows };
         let after = after.map(|(bucket, key)| (table.id, *bucket, Key::new(key)));
@@ -211,55 +290,67 @@ impl<'a> SourceTable<'a> {
     }
 }
 
-/// Prepares a patch of the transaction `id`: waits for memory, and removes the rows whose keys are
-/// taken from `block`. Returns those rows.
-///
-/// # Errors
-/// The errors of reading a cold table.
-pub async fn remove_duplicates(
-    instance: &InstanceHandle,
-    id: TransactionId,
-    block: &mut WriteBlock,
-    interrupt: &Interrupt,
-) -> SqlResult<WriteBlock> {
-    let Some(table) = block.write_at(0).map(|write| write.table) else {
-        return Ok(WriteBlock::default());
-    };
-    let is_cold = instance.borrow().replicas.shard.as_ref().is_some_and(|s| s.store.is_cold(table));
-    if !is_cold {
-        // The attempt reports a shortage that remains.
-        wait_for_memory(instance, Store::memory_to_fill(block), interrupt).await.ok();
+/// A local index of a stored table, as of the newest write.
+struct LocalIndex<'a> {
+    state: &'a State,
+    table: &'a TableDef,
+    index: &'a IndexDef,
+    reader: StoreReader<'a>,
+}
+
+impl<'a> LocalIndex<'a> {
+    fn find(state: &'a State, table: TableId, index: IndexId) -> SqlResult<LocalIndex<'a>> {
+        let shard = state.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+        let table = shard.store.table(table).ok_or_else(transaction_lost)?;
+        let index = table.indexes.iter().find(|of| of.id == index).ok_or_else(transaction_lost)?;
+        Ok(LocalIndex { state, table, index, reader: reader(state, shard.newest_timestamp())? })
     }
-    if block.has_deletes() {
-        return Ok(WriteBlock::default());
+
+    fn request(&self, range: KeyRange) -> ScanRequest<'a> {
+        let source = ScanSource::Index(self.index.id);
+        ScanRequest { table: self.table, source, range, skips_validation: true, filter: None }
     }
-    let writes = block.writes();
-    let mut is_duplicate = vec![false; writes.len()];
-    for at in 1..writes.len() {
-        let (previous, write) = (&writes[at - 1], &writes[at]);
-        is_duplicate[at] = (previous.bucket, previous.key) == (write.bucket, write.key);
-    }
-    let cold_writes = if is_cold { block.to_row_writes() } else { Vec::new() };
-    let mut start = 0;
-    while start < writes.len() {
-        let found = if is_cold {
-            find_existing(instance, id, &cold_writes[start..]).await?
-        } else {
-            let state = instance.borrow();
-            let shard = state.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
-            shard.store.find_duplicate(&writes[start..])
+
+    /// Executes [`SourceRequest::ScanIndex`].
+    fn scan(&self, after: Option<RowPosition>) -> SqlResult<Outcome> {
+        let request = self.request(KeyRange::default());
+        let (rows, next) = match read_page(self.state, &self.reader, &request, after)? {
+            Ok(page) => page,
+            Err(wait) => return Ok(Outcome::OnDisk(wait)),
         };
-        let Some(offset) = found else { break };
-        is_duplicate[start + offset] = true;
-        start += offset + 1;
+        let (mut keys, mut previous) = (UniqueKeys::new(self.table, self.index), None);
+        let mut suspects = Vec::new();
+        for (at, row) in rows.iter().enumerate() {
+            let key = keys.key_of(row)?;
+            // The next page may begin with the key of the last row.
+            if key.is_some() && (key == previous || at + 1 == rows.len()) {
+                suspects.push(row.clone());
+            }
+            previous = key;
+        }
+        let changed_keys = rows.len() as u64;
+        let report = OnlineReport { rows: suspects, next, changed_keys, ..OnlineReport::default() };
+        Ok(Outcome::Done(report, self.reader.observed()))
     }
-    if !is_duplicate.contains(&true) {
-        return Ok(WriteBlock::default());
+
+    /// Executes [`SourceRequest::ProbeIndex`].
+    fn probe(&self, keys: &[Vec<u8>]) -> SqlResult<Outcome> {
+        let (mut report, mut wait) = (OnlineReport::default(), None::<ColdWait>);
+        for key in keys {
+            let request = self.request(prefix_range(key.clone()));
+            let (mut position, mut rows) = (ScanPosition::default(), Vec::<Bytes>::new());
+            while !position.done && rows.len() < 2 {
+                let scanned = self.reader.scan(&request, &mut position, PROBED_ROWS, &mut rows);
+                match self.reader.or_wait(scanned)? {
+                    Ok(examined) => self.state.env.charge_rows(examined.max(1)),
+                    Err(more) => {
+                        wait.get_or_insert_default().absorb(more);
+                        break;
+                    }
+                }
+            }
+            report.rows.extend(rows.into_iter().nth(1));
+        }
+        Ok(wait.map_or(Outcome::Done(report, self.reader.observed()), Outcome::OnDisk))
     }
-    let (mut new_rows, mut duplicates) = (BlockBuilder::default(), BlockBuilder::default());
-    for (write, is_duplicate) in writes.iter().zip(is_duplicate) {
-        if is_duplicate { duplicates.push_copy(write) } else { new_rows.push_copy(write) }
-    }
-    *block = new_rows.finish();
-    Ok(duplicates.finish())
 }

@@ -13,24 +13,26 @@
 //!   switching     lock, catch up once more, commit                 writers wait
 //! ```
 //!
-//! Writers could maintain the copies instead, as they do an [invalid
-//! index](super::concurrent_index). Each batch of the fill then needs a serializable transaction,
-//! which takes about ten times the CPU time of a rewrite.
-//!
-//! The recorded keys exist only in the memory of the leaders, like the change's locks. After a
-//! failover the statement's transaction fails, and is retried from the start.
+//! Writers could maintain the copies instead. Each batch of the fill would then need a serializable
+//! transaction, which takes about ten times the CPU time of a rewrite.
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`table_copy`], [`copier`], [`room`], [`switch`] |
-//! | a replica set's leader | [`leader`], [`basalt_shard::table_capture`] |
+//! | the session's instance | [`table_copy`], [`copier`], [`local_key`], [`room`], [`switch`] |
+//! | its recovery after a failover | [`participants`], [`patch_log`] |
+//! | a replica set's leader | [`leader`], [`patch_admission`], [`basalt_shard::table_capture`] |
 
 mod copier;
 pub(super) mod leader;
+mod local_key;
+mod participants;
+pub(super) mod patch_admission;
+mod patch_log;
 mod room;
 mod source;
 mod switch;
 mod table_copy;
+mod unique_keys;
 
 use std::collections::BTreeSet;
 
@@ -39,16 +41,19 @@ use basalt_base::{IndexId, SqlError, SqlResult, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{SchemaOp, lacking_column};
 use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind};
+use basalt_expr::index_expression::is_computable;
 use basalt_plan::{Plan, Prepared};
 use basalt_session::Call;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{IndexDef, TableDef, TableRef};
 
 use self::copier::Copier;
-pub use self::source::Change;
+use self::participants::{Participants, Storage};
+use self::source::read_source;
+pub use self::source::{Change, Switch};
 use self::table_copy::TableCopy;
 use super::backfill::plan_rewrite;
-use super::draft_steps::lock_mode;
+use super::message::SourceRequest;
 use crate::state::InstanceHandle;
 use crate::txn::locks::table_owners::Owners;
 
@@ -73,18 +78,17 @@ impl CopiedTables {
     }
 }
 
+/// Returns whether all replica sets serve the requests of an online change.
+pub fn is_supported(instance: &InstanceHandle) -> bool {
+    instance.borrow().replicas.cluster_format() >= FORMAT
+}
+
 /// Returns whether the statement `prepared`, whose `ops` change `catalog`, has work on existing
 /// rows and can do it online.
-pub fn is_possible(
-    instance: &InstanceHandle,
-    prepared: &Prepared,
-    catalog: &Catalog,
-    ops: &[SchemaOp],
-) -> bool {
+pub fn is_possible(prepared: &Prepared, catalog: &Catalog, ops: &[SchemaOp]) -> bool {
     let Plan::Ddl(ddl, options) = &prepared.plan else { return false };
     // A plain `REINDEX` needs no room for a second copy, so an upgrade can always run it.
-    let is_plain_reindex = ddl.tag == "REINDEX" && !options.is_concurrent;
-    if is_plain_reindex || instance.borrow().replicas.cluster_format() < FORMAT {
+    if ddl.tag == "REINDEX" && !options.is_concurrent {
         return false;
     }
     let mut copied = BTreeSet::new();
@@ -99,6 +103,10 @@ pub fn is_possible(
                 }
                 copied.insert(old.id);
             }
+            // The rows are only checked for errors in the expressions of new indexes.
+            (SchemaOp::Backfill(spec), Some(old)) if added_indexes(old, &spec.table).is_some() => {
+                copied.insert(old.id);
+            }
             (SchemaOp::Backfill(_), _) => return false,
             (SchemaOp::AlterTable(new), Some(old)) if only_needs_entries(old, new) => {
                 copied.insert(old.id);
@@ -110,9 +118,26 @@ pub fn is_possible(
     !copied.is_empty() && changes.count() == copied.len()
 }
 
+/// Returns whether an event trigger has written to one of the tables of `locks` in the transaction
+/// of `owners`. The copies would lack those rows, which are not committed.
+pub async fn has_written_to(
+    owners: Owners<'_>,
+    locks: &[(TableRef, TableLockMode)],
+) -> SqlResult<bool> {
+    for (group, _) in owners.transaction.participants().into_iter().filter(|(_, wrote)| *wrote) {
+        let tables = locks.iter().map(|(table, _)| table.id).collect();
+        owners.transaction.next_attempt();
+        if read_source(owners, group, SourceRequest::OwnWrites { tables }).await?.changed_keys > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether the rows of `old` stay as they are in `new`, but need new index entries.
 fn only_needs_entries(old: &TableDef, new: &TableDef) -> bool {
-    only_adds_keys(old, new) || only_makes_index_global(old, new)
+    added_indexes(old, new).is_some_and(|added| added.iter().any(IndexDef::has_entries))
+        || only_makes_index_global(old, new)
 }
 
 /// Returns whether `new` differs from `old` only in that an existing index has become global.
@@ -124,21 +149,29 @@ fn only_makes_index_global(old: &TableDef, new: &TableDef) -> bool {
         && *old == TableDef { version: old.version, indexes, global_indexes, ..new.clone() }
 }
 
-/// Returns whether `new` differs from `old` only in new indexes, of which one is unique or global,
+/// Returns the new indexes of `new`, if it differs from `old` only in those and their expressions,
 /// and storage can build them all.
-fn only_adds_keys(old: &TableDef, new: &TableDef) -> bool {
-    let Some(added) = new.indexes.strip_prefix(&old.indexes[..]) else { return false };
-    let is_built_by_storage = |index: &IndexDef| {
-        !index.is_invalid && index.exclusion.is_none() && lacking_column(old, new, index).is_none()
+fn added_indexes<'t>(old: &TableDef, new: &'t TableDef) -> Option<&'t [IndexDef]> {
+    let added = new.indexes.strip_prefix(&old.indexes[..])?;
+    let is_built_by_storage =
+        |index: &IndexDef| index.exclusion.is_none() && lacking_column(old, new, index).is_none();
+    let mut rest = TableDef {
+        version: old.version,
+        indexes: old.indexes.clone(),
+        global_indexes: old.global_indexes.clone(),
+        expression_format: old.expression_format,
+        ..new.clone()
     };
-    added.iter().any(IndexDef::has_entries)
+    rest.columns.truncate(old.columns.len());
+    let is_possible = !added.is_empty()
+        && rest == *old
         && added.iter().all(is_built_by_storage)
-        && new.constraints == old.constraints
-        && lock_mode(old, new) == TableLockMode::ShareRowExclusive
+        && new.columns[old.columns.len()..].iter().all(is_computable);
+    is_possible.then_some(added)
 }
 
-/// Fills the copies that `change` needs, and returns with the `locks` that keep them current until
-/// the commit. The transaction must hold `SHARE UPDATE EXCLUSIVE` on the tables of those locks.
+/// Fills the copies that `change` needs, and returns with the locks of `switch`, which keep them
+/// current until the commit.
 ///
 /// # Errors
 /// `53200` if there is no room for the copies, `23505` for a duplicate key, the first error that a
@@ -147,7 +180,7 @@ pub async fn run(
     owners: Owners<'_>,
     call: &Call<'_>,
     change: Change<'_>,
-    locks: &[(TableRef, TableLockMode)],
+    switch: &Switch,
 ) -> SqlResult<CopiedTables> {
     basalt_runtime::sometimes!("schema: a table is copied while writers continue");
     let mut copies = Vec::new();
@@ -158,18 +191,25 @@ pub async fn run(
             _ => matches!(op, SchemaOp::Backfill(_)),
         };
         if is_copied {
-            copies.push(TableCopy::plan(owners, call, change, old, op).await?);
+            copies.push(TableCopy::plan(owners, change, old, op)?);
         }
     }
     let rows_total = room::check(owners, &copies).await?;
+    let mut storage = Storage::default();
     for copy in &copies {
-        copy.install(owners).await?;
+        copy.add_storage(&mut storage);
     }
-    let mut copier = Copier::new(owners, call, copies, rows_total);
+    let participants = Participants::new(owners, call, switch, storage);
+    let mut copier = Copier::new(participants, copies, rows_total);
     copier.copy_rows().await?;
-    switch::lock(&mut copier, locks).await?;
+    loop {
+        switch::lock(&mut copier).await?;
+        if copier.finish().await? {
+            break;
+        }
+    }
     let mut copied = CopiedTables::default();
-    for copy in copier.finish().await? {
+    for copy in copier.into_copies() {
         copied.tables.insert(copy.old.id);
         copied.unique_indexes.extend(copy.index_ids());
         copied.warnings.extend(copy.skew_warning());

@@ -20,7 +20,7 @@ const INDEX_ENTRY_BYTES: u64 = 32;
 /// # Errors
 /// `53200` if a replica set lacks room.
 pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
-    let tables = copies.iter().flat_map(|copy| [&*copy.old, &copy.new]);
+    let tables = copies.iter().flat_map(|copy| [&*copy.old, &*copy.new]);
     let groups = owners.groups(&owners.placement(tables));
     owners.transaction.next_attempt();
     let measure = |group: &GroupId| {
@@ -40,7 +40,7 @@ pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
         if copy.new.is_cold() {
             continue;
         }
-        let entry_bytes = copy.index_ids().count() as u64 * rows * INDEX_ENTRY_BYTES;
+        let entry_bytes = copy.index_table_count() as u64 * rows * INDEX_ENTRY_BYTES;
         let bytes = entry_bytes + if copy.is_rewrite() { bytes } else { 0 };
         for (group, share) in divide(owners, &copy.new, bytes) {
             *needed.entry(group).or_default() += share;
@@ -86,6 +86,6 @@ fn no_room(
         ))
         .with_hint(
             "Start the instances with more --memory, or add replica sets. In a transaction block, \
-             the statement needs less memory, but writers wait until it commits.",
+             the change needs less memory, but writers wait until it commits.",
         )
 }

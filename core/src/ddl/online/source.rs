@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use basalt_base::{GroupId, SqlError, SqlResult, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 
 use crate::ddl::message::{DraftRequest, OnlineReport, SourceRequest};
@@ -18,6 +19,15 @@ pub struct Change<'a> {
     pub old_tables: &'a BTreeMap<TableId, TableRef>,
     /// The catalog with the change.
     pub catalog: &'a Catalog,
+}
+
+/// The terms on which an online change commits.
+pub struct Switch {
+    /// The locks that exclude writers. Until the switch, the change holds `SHARE UPDATE EXCLUSIVE`
+    /// on their tables.
+    pub locks: Vec<(TableRef, TableLockMode)>,
+    /// Whether the transaction has done nothing else, so that it can continue on a new leader.
+    pub is_resumable: bool,
 }
 
 /// Sends `request` to the leader of `group`, in the current attempt of the transaction.

@@ -17,6 +17,7 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 
 use super::copier::Copier;
+use super::participants::Participants;
 use crate::ddl::message::DraftRequest;
 use crate::txn::locks::table_admission::lock_timeout;
 use crate::txn::locks::table_owners::Owners;
@@ -28,12 +29,13 @@ const FIRST_QUEUE_TIME: Duration = Duration::from_millis(80);
 /// overlap cannot starve the change.
 const ATTEMPTS_PER_DOUBLING: u32 = 5;
 
-/// Takes all `locks`, and keeps the copies of `copier` nearly current while it waits.
+/// Locks the writers out, and keeps the copies of `copier` nearly current while it waits.
 ///
 /// # Errors
 /// `55P03` after `lock_timeout`, or the errors of catching up.
-pub async fn lock(copier: &mut Copier<'_>, locks: &[(TableRef, TableLockMode)]) -> SqlResult<()> {
-    let (owners, context) = (copier.owners, copier.call.context);
+pub async fn lock(copier: &mut Copier<'_>) -> SqlResult<()> {
+    let Participants { owners, call, switch, .. } = copier.participants;
+    let (context, locks) = (call.context, &switch.locks[..]);
     let (instance, pid) = (owners.instance, context.values.backend_pid);
     copier.converge().await?;
     let timeout = context.settings.borrow().timeouts().lock;
@@ -48,7 +50,10 @@ pub async fn lock(copier: &mut Copier<'_>, locks: &[(TableRef, TableLockMode)]) 
             copier.converge().await?;
         }
         copier.set_phase(RewritePhase::Switching);
-        if try_lock(owners, pid, locks, queue_time).await? {
+        let done = owners.transaction.completed_statements();
+        let locked = try_lock(owners, pid, locks, queue_time).await;
+        if copier.participants.survive(locked).await? == Some(true) {
+            copier.participants.locked_after = Some(done);
             return Ok(());
         }
         basalt_runtime::sometimes!("schema: an online change lets writers pass, and tries again");
@@ -72,14 +77,18 @@ async fn await_users(
     locks: &[(TableRef, TableLockMode)],
     deadline: Mono,
 ) -> SqlResult<bool> {
-    let (owners, pid) = (copier.owners, copier.call.context.values.backend_pid);
-    let mut has_waited = false;
+    let Participants { owners, call, .. } = copier.participants;
+    let (pid, mut has_waited) = (call.context.values.backend_pid, false);
     for (table, mode) in locks {
-        let mut users = owners.remaining_users(pid, table, *mode, None).await?;
-        while !users.is_empty() {
+        let mut among: Option<Vec<TransactionId>> = None;
+        loop {
+            let users = owners.remaining_users(pid, table, *mode, among.clone()).await;
+            let Some(users) = copier.participants.survive(users).await? else { continue };
+            if users.is_empty() {
+                break;
+            }
             has_waited = true;
-            users = owners.remaining_users(pid, table, *mode, Some(users)).await?;
-            if !users.is_empty() {
+            if among.replace(users).is_some() {
                 if owners.instance.borrow().env.now.mono >= deadline {
                     return Err(lock_timeout());
                 }

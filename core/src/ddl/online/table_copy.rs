@@ -12,14 +12,15 @@ use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_plan::layout_of;
 use basalt_session::Call;
 use basalt_types::RowRef;
-use basalt_types::global_index::GlobalIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef, TableRef};
 use basalt_types::write_block::{BlockBuilder, BlockWrite, WriteBlock};
 use bytes::Bytes;
 
+use super::local_key::LocalKey;
+use super::participants::Storage;
 use super::source::Change;
 use crate::ddl::backfill::{self, BucketRows};
-use crate::ddl::draft_steps::{reserve, unfilled_global_indexes, wait_deadline};
+use crate::ddl::draft_steps::unfilled_global_indexes;
 use crate::ddl::message::Installation;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
@@ -28,11 +29,12 @@ use crate::wait;
 pub struct TableCopy {
     /// The committed definition, whose rows are read.
     pub old: TableRef,
-    /// The new definition, which also lists the scratch index tables among its global indexes.
-    pub new: TableDef,
-    /// The conversion of the rows, or `None` if the table only gets new indexes.
+    pub new: TableRef,
+    /// The conversion or validation of the rows, or `None` if they need neither.
     rewrite: Option<TableRewrite>,
     indexes: Vec<FilledIndex>,
+    /// The unique indexes without an index table that the rows may violate.
+    pub local_keys: Vec<LocalKey>,
     bucket_rows: BucketRows,
 }
 
@@ -40,56 +42,60 @@ pub struct TableCopy {
 struct FilledIndex {
     definition: IndexDef,
     storage: TableId,
-    /// Whether the index is local, so that its index table only serves to find duplicate keys and
-    /// is dropped with the draft. A query could not check the rows that change after it.
-    is_scratch: bool,
 }
 
 impl TableCopy {
     /// Plans the copies for `op`, which is the part of `change` that alters the table `old`.
-    pub async fn plan(
+    pub fn plan(
         owners: Owners<'_>,
-        call: &Call<'_>,
         change: Change<'_>,
         old: &TableRef,
         op: &SchemaOp,
     ) -> SqlResult<TableCopy> {
-        let table = op.new_definition().expect("a copied table has a new definition");
-        let rewrite = match (op, op.new_storage()) {
-            (SchemaOp::Backfill(spec), Some(id)) => {
-                let into = Arc::new(TableDef { id, ..TableDef::clone(table) });
-                Some(backfill::plan_rewrite(old, into, spec, change.ops)?)
-            }
-            _ => None,
-        };
-        let (mut new, mut indexes) = (TableDef::clone(table), Vec::new());
-        for (_, index, hidden) in unfilled_global_indexes([table].into_iter(), change.ops) {
+        let new = op.new_definition().expect("a copied table has a new definition");
+        let id = op.new_storage().unwrap_or(old.id);
+        let mut rewrite = None;
+        if let SchemaOp::Backfill(spec) = op {
+            let into = Arc::new(TableDef { id, ..TableDef::clone(new) });
+            rewrite = Some(backfill::plan_rewrite(old, into, spec, change.ops)?);
+        }
+        let mut indexes = Vec::new();
+        for (_, index, hidden) in unfilled_global_indexes([new].into_iter(), change.ops) {
             let storage = owners.with_draft(|draft, _| draft.relations()[&hidden].storage)?;
-            indexes.push(FilledIndex { definition: index.clone(), storage, is_scratch: false });
+            indexes.push(FilledIndex { definition: index.clone(), storage });
         }
+        let mut local_keys = Vec::new();
         for key in backfill::unchecked_keys(change.catalog, old, op) {
-            let ConstraintKind::Unique(definition) = key.kind else { continue };
-            // An index table cannot be global, and a deferrable key has no entries.
-            if table.is_global() || !definition.unique {
-                continue;
+            // The rows that share a deferrable key can be in different replica sets.
+            if let ConstraintKind::Unique(index) = key.kind
+                && !index.is_deferrable_key()
+            {
+                local_keys.push(LocalKey::new(index, id));
             }
-            reserve(owners, call.context.database, 1, wait_deadline(owners.instance, call)).await?;
-            let storage = TableId(owners.with_draft(|draft, _| draft.take_scratch_oid())?);
-            new.global_indexes.push(GlobalIndex::new(table, &definition, storage));
-            indexes.push(FilledIndex { definition, storage, is_scratch: true });
         }
-        let bucket_rows = BucketRows::default();
-        Ok(TableCopy { old: old.clone(), new, rewrite, indexes, bucket_rows })
+        let (old, new, bucket_rows) = (old.clone(), new.clone(), BucketRows::default());
+        Ok(TableCopy { old, new, rewrite, indexes, local_keys, bucket_rows })
     }
 
     /// Returns whether the rows get new storage.
     pub fn is_rewrite(&self) -> bool {
-        self.rewrite.is_some()
+        self.rewrite.as_ref().is_some_and(|rewrite| !rewrite.only_validates())
     }
 
-    /// Returns the indexes whose index tables are filled, which proves the unique ones.
+    /// Returns whether the existing rows must be read, which a check of local keys does not need.
+    pub fn needs_scan(&self) -> bool {
+        self.rewrite.is_some() || !self.indexes.is_empty()
+    }
+
+    /// Returns the number of index tables that are filled.
+    pub fn index_table_count(&self) -> usize {
+        self.indexes.len()
+    }
+
+    /// Returns the indexes that the change proves to be unique, if they are declared so.
     pub fn index_ids(&self) -> impl Iterator<Item = IndexId> {
-        self.indexes.iter().map(|index| index.definition.id)
+        let filled = self.indexes.iter().map(|index| index.definition.id);
+        filled.chain(self.local_keys.iter().map(|key| key.index.id))
     }
 
     /// Returns the warning that the new distribution key leaves the rows skewed, if it does.
@@ -101,34 +107,25 @@ impl TableCopy {
         IndexTable::of(&self.new, &index.definition).expect("a filled index has an index table")
     }
 
-    /// Creates the empty copies on their replica sets. Without a rewrite, also builds the new
-    /// indexes of the committed rows.
-    pub async fn install(&self, owners: Owners<'_>) -> SqlResult<()> {
-        let (mut relations, mut others) = (Vec::new(), Vec::new());
-        if self.is_rewrite() {
-            relations.push(self.old.id);
+    /// Adds the copies to `storage`. Without a rewrite, also adds the new indexes of the committed
+    /// rows.
+    pub fn add_storage(&self, storage: &mut Storage) {
+        if let Some(rewrite) = self.rewrite.as_ref().filter(|_| self.is_rewrite()) {
+            storage.copies.insert(self.old.id, rewrite.table().id);
         } else {
             // As long as the indexes are invalid, writers maintain them but do not lock their keys.
-            let mut draft = self.new.clone();
+            let mut draft = TableDef::clone(&self.new);
             let (existing, added) = draft.indexes.split_at_mut(self.old.indexes.len());
             existing.clone_from_slice(&self.old.indexes);
             for index in added {
                 index.is_invalid = true;
             }
             let (draft, committed) = (Some(Arc::new(draft)), Some(self.old.clone()));
-            others.push(Installation { table: self.old.id, draft, committed });
+            storage.extended.push(Installation { table: self.old.id, draft, committed });
         }
         for index in &self.indexes {
-            let definition = self.index_table(index).definition();
-            if index.is_scratch {
-                let draft = Some(Arc::new(definition.clone()));
-                others.push(Installation { table: definition.id, draft, committed: None });
-            } else {
-                relations.push(definition.id);
-            }
+            storage.copies.insert(self.index_table(index).definition().id, index.storage);
         }
-        owners.send_installations(others).await?;
-        owners.install(relations).await
     }
 
     /// Returns the rows that the copies need for the encoded `rows` of the old table, in one block
@@ -150,7 +147,8 @@ impl TableCopy {
         let mut converted = None;
         if let Some(rewrite) = &mut self.rewrite {
             wait::next_turn(instance).await;
-            converted = Some(backfill::convert_page(instance, call, time, rewrite, rows).await?);
+            let block = backfill::convert_page(instance, call, time, rewrite, rows).await?;
+            converted = Some(block).filter(|_| !rewrite.only_validates());
         }
         blocks.extend(converted.clone());
         let new_rows: Vec<&[u8]> = match &converted {
@@ -164,6 +162,27 @@ impl TableCopy {
             blocks.push(backfill::index_entries(&self.new, hidden, index.storage, rows)?);
         }
         Ok(blocks)
+    }
+
+    /// Makes the local keys check the changed `rows` of a table that keeps its storage.
+    pub fn check_changed_rows(&mut self, rows: &[Bytes]) -> SqlResult<()> {
+        if !self.is_rewrite() {
+            for key in &mut self.local_keys {
+                key.suspect(&self.new, rows.iter().map(|row| &row[..]))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the local keys check the rows of `block`, if it is about to be stored in the rewritten
+    /// table.
+    pub fn check_stored_rows(&mut self, block: &WriteBlock) -> SqlResult<()> {
+        if block.write_at(0).is_some_and(|write| self.is_table_storage(write.table)) {
+            for key in &mut self.local_keys {
+                key.suspect(&self.new, block.iter().filter_map(|write| write.row))?;
+            }
+        }
+        Ok(())
     }
 
     /// Counts the rewritten rows among `blocks`, which were [derived](TableCopy::derive) from a

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use basalt_base::{BucketId, GroupId, SqlResult};
 use basalt_exec::constraints::constraint_locks::REMOVED_KEYS;
 use basalt_exec::{ConstraintLocks, RowOrder};
-use basalt_plan::RowLock;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -39,12 +38,6 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// Returns these shares with their locks in `mode`.
-    pub fn locking(mut self, mode: RowLock) -> Shares {
-        self.by_group.values_mut().for_each(|share| share.mode = mode);
-        self
-    }
-
     /// Returns whether each share can be sent in one request.
     pub fn is_small(&self) -> bool {
         self.is_small

@@ -13,14 +13,11 @@
 //! in both rounds count, because those existed simultaneously between the rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlResult, Term, TransactionId};
+use basalt_base::{GroupId, Term, TransactionId};
 use basalt_runtime::Mono;
-use basalt_shard::row_locks::{RowWait, deadlock};
+use basalt_shard::row_locks::RowWait;
 
 use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
@@ -175,36 +172,6 @@ async fn collect(instance: &InstanceHandle, request: ShardRequest, deadline: Mon
 /// Returns the waits-for graph of the leaders that respond in time.
 pub async fn collect_graph(instance: &InstanceHandle) -> WaitsFor {
     waits_for(&collect_waits(instance).await)
-}
-
-/// Runs `work` in the transaction `inner`, for which the transaction `outer` of the same session
-/// waits. No leader knows of that wait, so the session itself searches for cycles through it.
-///
-/// # Errors
-/// `40P01` if `inner` waits for a transaction that waits for `outer`. `work` is then dropped, and
-/// both transactions must roll back.
-pub async fn run_nested<F: Future>(
-    instance: &InstanceHandle,
-    outer: TransactionId,
-    inner: TransactionId,
-    work: F,
-) -> SqlResult<F::Output> {
-    let mut work = pin!(work);
-    let mut search = pin!(async {
-        loop {
-            wait::pause_for(instance, SEARCH_INTERVAL).await;
-            let mut graph = collect_graph(instance).await;
-            graph.insert(outer, vec![inner]);
-            if is_on_cycle(&graph, outer) {
-                return deadlock(inner, &graph[&inner]);
-            }
-        }
-    });
-    poll_fn(|context| match work.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Ok(output)),
-        Poll::Pending => search.as_mut().poll(context).map(Err),
-    })
-    .await
 }
 
 fn waits_for(waits: &ClusterWaits) -> WaitsFor {

@@ -11,9 +11,7 @@ use basalt_base::TierBuckets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{
-    BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
-};
+use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_catalog::catalog::Access;
 use basalt_cluster::RingState;
 use basalt_cluster::activity::WaitEvent;
@@ -446,16 +444,6 @@ impl Owners<'_> {
                 return Ok(());
             }
         }
-    }
-
-    /// Advances the snapshot of the transaction on the owners of `bucket`, if its reads allow that,
-    /// so that they can free old row versions.
-    pub async fn refresh_snapshot(&self, bucket: BucketId) -> SqlResult<()> {
-        let groups = self.instance.borrow().replicas.bucket_map.owners(bucket).to_vec();
-        self.transaction.next_attempt();
-        let request =
-            |group| DraftRequest::Refresh { transaction: self.transaction.progress(group) };
-        self.round(&groups, request).await.map(drop)
     }
 
     /// Locks a committed table for a schema change, under the session's `lock_timeout`.

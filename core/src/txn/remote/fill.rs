@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{BucketId, GroupId, SqlResult, TransactionProgress};
+use basalt_base::{GroupId, SqlResult};
 use basalt_types::write_block::{BlockBuilder, WriteBlock};
 
-use crate::ddl::message::{DraftRequest, DraftStatus};
+use crate::ddl::message::DraftRequest;
 use crate::replicas::bucket_map::BucketMap;
 use crate::txn::locks::table_owners::Owners;
 use crate::wait;
@@ -28,42 +28,20 @@ use crate::wait;
 pub async fn fill(owners: Owners<'_>, block: WriteBlock) -> SqlResult<()> {
     // A replica set may buffer the rows until the commit.
     owners.transaction.count_written(block.len(), block.size());
-    let request = |transaction, writes| DraftRequest::Fill { transaction, writes };
-    deliver(owners, &block, request).await.map(drop)
-}
-
-/// Like [`fill`], but `block` may consist of deletes, and is never buffered. Returns the rows that
-/// were not stored because their keys are taken.
-pub async fn patch(owners: Owners<'_>, block: WriteBlock) -> SqlResult<Vec<WriteBlock>> {
-    let request = |transaction, writes| DraftRequest::Patch { transaction, writes };
-    let mut statuses = deliver(owners, &block, request).await?;
-    // Each copy of a global table reports the same rows.
-    if block.write_at(0).is_some_and(|write| write.bucket == BucketId::GLOBAL) {
-        statuses.truncate(1);
-    }
-    let reports = statuses.into_iter().filter_map(|status| status.online);
-    Ok(reports.map(|report| report.duplicates).collect())
-}
-
-/// Sends each owner of the rows in `block` the `request` for its share.
-async fn deliver(
-    owners: Owners<'_>,
-    block: &WriteBlock,
-    request: impl Fn(TransactionProgress, WriteBlock) -> DraftRequest,
-) -> SqlResult<Vec<DraftStatus>> {
     let (shares, deadline) = {
         let state = owners.instance.borrow();
-        (divide(&state.replicas.bucket_map, block), state.env.leader_wait_deadline())
+        (divide(&state.replicas.bucket_map, &block), state.env.leader_wait_deadline())
     };
     let send = async |(group, writes): &(GroupId, WriteBlock)| {
         let transaction = owners.transaction.progress(*group);
-        owners.complete(*group, || request(transaction, writes.clone()), deadline).await
+        let request = || DraftRequest::Fill { transaction, writes: writes.clone() };
+        owners.complete(*group, request, deadline).await.map(drop)
     };
     wait::join(shares.iter().map(send)).await.into_iter().collect()
 }
 
 /// Returns the part of `block` that each replica set owns.
-fn divide(map: &BucketMap, block: &WriteBlock) -> Vec<(GroupId, WriteBlock)> {
+pub fn divide(map: &BucketMap, block: &WriteBlock) -> Vec<(GroupId, WriteBlock)> {
     if let Some(only) = map.groups().first().filter(|_| map.groups().len() == 1) {
         return vec![(*only, block.clone())];
     }
