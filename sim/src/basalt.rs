@@ -7,6 +7,7 @@ use basalt_core::base::format::FormatRange;
 use basalt_core::base::{BucketId, DatabaseId, GroupId, TierBuckets};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
+use basalt_core::internals::DraftRequest;
 use basalt_core::message::{
     Body, FollowerRequest, OutcomeNotice, Request, RequestKind, ShardRequest,
 };
@@ -189,6 +190,7 @@ fn protocol_step(kind: &RequestKind) -> ProtocolStep {
             ProtocolStep::Write
         }
         Sequence(_) => ProtocolStep::Statement,
+        Draft(DraftRequest::Source { .. } | DraftRequest::Patch { .. }) => ProtocolStep::OnlineCopy,
         Draft(_) => ProtocolStep::Schema,
         Apply { then: Some(then), .. } if matches!(**then, Validate { .. }) => {
             ProtocolStep::Validate

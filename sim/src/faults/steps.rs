@@ -58,11 +58,13 @@ pub enum ProtocolStep {
     Restart,
     /// Any other request, so that no protocol is exempt from step faults.
     Other,
+    /// A read or a patch of a schema change that copies a table online.
+    OnlineCopy,
 }
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    pub const ALL: [ProtocolStep; 19] = [
+    pub const ALL: [ProtocolStep; 20] = [
         Statement,
         Commit,
         Read,
@@ -82,6 +84,7 @@ impl ProtocolStep {
         Election,
         Restart,
         Other,
+        OnlineCopy,
     ];
     /// The steps of a transaction on one replica set.
     pub const OF_FORWARDING: &[ProtocolStep] = &[Statement, Statement, Commit, Read, Other];
@@ -94,7 +97,11 @@ impl ProtocolStep {
 
     /// Returns whether a fault that is aimed at this step strikes a request of the kind `other`.
     pub fn includes(self, other: ProtocolStep) -> bool {
-        self == other || matches!((self, other), (Snapshot, PinSnapshot) | (Schema, CommitSchema))
+        self == other
+            || matches!(
+                (self, other),
+                (Snapshot, PinSnapshot) | (Schema, CommitSchema | OnlineCopy)
+            )
     }
 }
 

@@ -3,9 +3,11 @@
 
 use std::process::Command;
 
+use basalt_core::runtime::Rng;
 use basalt_sim::check::{Check, Waiver::Unavailable};
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::faults::FaultKind;
+use basalt_sim::faults::steps::{self, ProtocolStep, StepSchedule};
 use basalt_sim::feature::Feature::{self, *};
 use basalt_sim::generator::generate;
 use basalt_sim::plan::{Fault, Limit, Plan, Recipe};
@@ -135,6 +137,34 @@ fn branches_that_once_had_a_bug_are_reached_and_pass() {
     for (mark, features, last_seed) in REGRESSIONS {
         assert_reaches(features, *last_seed, mark, |verdict| verdict.marks.contains_key(mark));
     }
+}
+
+/// Aims power failures, partitions and delays at the requests of online rewrites. `BASALT_SEEDS`
+/// sets the least number of runs.
+#[test]
+fn online_rewrite_survives_a_fault_at_any_step() {
+    let seeds = std::env::var("BASALT_SEEDS").map_or(2, |count| count.parse().unwrap());
+    let mut missing = vec![
+        "schema: an online change continues after a failure",
+        "schema: a new leader restores the capture of a table",
+    ];
+    let features: [&[Feature]; 2] =
+        [&[Mixed, Replicated, Steps], &[Mixed, Replicated, Sharded, Steps]];
+    let plans = (0..400).map(|seed| plan_of(features[seed as usize % 2], seed));
+    let plans = plans.filter(|plan| plan.has_op(|op| matches!(op, Op::Schema { .. })));
+    for (count, mut plan) in (1..).zip(plans) {
+        let aimed = [ProtocolStep::OnlineCopy, ProtocolStep::OnlineCopy, ProtocolStep::Schema];
+        let schedule =
+            StepSchedule { steps: &aimed, chaos_ms: plan.chaos_ms, gap_ms: 700, timeout_ms: 1_000 };
+        plan.faults = steps::generate(schedule, &plan.topology, &mut Rng::from_u64(plan.seed));
+        let marks = pass(&plan, &plan.faults).marks;
+        missing.retain(|mark| !marks.contains_key(*mark));
+        println!("seed {}: {missing:?} remain", plan.seed);
+        if missing.is_empty() && count >= seeds {
+            return;
+        }
+    }
+    assert_eq!(missing, [""; 0]);
 }
 
 /// Runs a shrunk plan in which an instance learns to delegate a query that a cursor then opens.
