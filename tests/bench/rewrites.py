@@ -1,12 +1,14 @@
 """The cost of each kind of rewrite, and its effect on writers.
 
-    tests/python -m tests.bench.rewrites [--rows N] [--nodes N] [--only PATTERN] [--blocking]
+    tests/python -m tests.bench.rewrites [--rows N] [--nodes N] [--only PATTERN]
 
-Two clients write throughout, and never retry. With `--blocking`, each change runs in a transaction
-block, which gives the CPU time to compare with. The run fails if an acknowledged write is missing.
+Two clients write throughout, and never retry. Each change runs three times: online, in a
+transaction block, where writers wait, and online on a tenth of the rows. The run fails if an
+acknowledged write is missing.
 """
 
 import argparse
+import dataclasses
 import random
 import re
 import threading
@@ -20,6 +22,9 @@ from tests.harness.process import cpu_seconds
 CHANGES = [
     "ALTER TABLE t ALTER n TYPE numeric",
     "CREATE UNIQUE INDEX by_code ON t (code)",
+    "ALTER TABLE t ADD UNIQUE (code, id, tenant)",
+    "REINDEX TABLE CONCURRENTLY t",
+    "ALTER TABLE t SET (tier = 'default')",
     "ALTER TABLE t DISTRIBUTED BY (tenant)",
     "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (tenant, id)",
     "ALTER TABLE t SET ACCESS METHOD vinyl",
@@ -27,6 +32,17 @@ CHANGES = [
 ]
 TENANTS = 1000
 WRITE_INTERVAL_SECONDS = 0.01
+# The servers count as idle once they use less than a fifth of a core for this long.
+IDLE_SECONDS = 0.1
+
+
+@dataclasses.dataclass
+class Cost:
+    seconds: float
+    cpu_seconds: float
+    longest_wait_ms: float
+    errors: list[psycopg.Error]
+    acknowledged_writes: int
 
 
 class Writer(threading.Thread):
@@ -50,51 +66,77 @@ class Writer(threading.Thread):
             time.sleep(WRITE_INTERVAL_SECONDS)
 
 
-def measure(cluster, db, change, rows):
-    """Runs `change` beside new writers, prints its cost, and returns their acknowledged writes."""
+def cpu_when_idle(cluster: Cluster) -> float:
+    """Waits for the background work of `cluster` to end, and returns its CPU time in seconds."""
+    before = -1.0
+    while True:
+        used = sum(cpu_seconds(node.process.pid) for node in cluster.nodes)
+        if used - before < IDLE_SECONDS / 5 * len(cluster.nodes):
+            return used
+        before = used
+        time.sleep(IDLE_SECONDS)
+
+
+def measure(cluster: Cluster, db: psycopg.Connection, change: str, rows: int) -> Cost:
+    """Runs `change` beside new writers."""
     writers = [Writer(cluster.live().url(), rows) for _ in range(2)]
-    used = -sum(cpu_seconds(node.process.pid) for node in cluster.nodes)
-    start = time.monotonic()
+    used, start = cpu_when_idle(cluster), time.monotonic()
     for writer in writers:
         writer.start()
     db.execute(change)
     elapsed = time.monotonic() - start
+    # Freeing the old rows must not delay the writers either.
+    time.sleep(IDLE_SECONDS)
     for writer in writers:
         writer.is_stopping = True
     for writer in writers:
         writer.join()
         writer.db.close()
-    used += sum(cpu_seconds(node.process.pid) for node in cluster.nodes)
-    longest_ms = 1000 * max(writer.longest_seconds for writer in writers)
-    errors = [error for writer in writers for error in writer.errors]
-    print(f"{elapsed:7.2f} {used:7.2f} {longest_ms:9.0f} {len(errors):7} {change}", *errors[:1])
-    return sum(writer.acknowledged for writer in writers)
+    return Cost(
+        seconds=elapsed,
+        cpu_seconds=cpu_when_idle(cluster) - used,
+        longest_wait_ms=1000 * max(writer.longest_seconds for writer in writers),
+        errors=[error for writer in writers for error in writer.errors],
+        acknowledged_writes=sum(writer.acknowledged for writer in writers),
+    )
 
 
-def main():
+def run(scripts: list[str], rows: int, nodes: int) -> list[Cost]:
+    """Runs `scripts` one after another on a new table of `rows` rows."""
+    cluster = Cluster(nodes, factor=1, placement="home")
+    for node in cluster.nodes:
+        node.environment["BASALT_MEMORY"] = "3G"
+    with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
+        db.execute("CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, code int, n int)")
+        db.execute("CREATE INDEX ON t ((code / 2)) WHERE code < 1000")
+        db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM generate_series(1, {rows}) g")
+        # The first write waits for the load to settle, which is no cost of a rewrite.
+        db.execute("UPDATE t SET n = 0 WHERE id = 1")
+        costs = [measure(cluster, db, script, rows) for script in scripts]
+        acknowledged = sum(cost.acknowledged_writes for cost in costs)
+        stored = db.execute("SELECT count(*), sum(n) FROM t").fetchone()
+        assert stored == (rows, acknowledged), f"{stored} after {acknowledged} writes"
+        return costs
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rows", type=int, default=2_000_000)
     parser.add_argument("--nodes", type=int, default=1, help="the number of replica sets")
     parser.add_argument("--only", default="", help="a regular expression for the changes to run")
-    parser.add_argument("--blocking", action="store_true")
     arguments = parser.parse_args()
-    cluster = Cluster(arguments.nodes, factor=1, placement="home")
-    for node in cluster.nodes:
-        node.environment["BASALT_MEMORY"] = "2G"
-    with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
-        db.execute("CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, code int, n int)")
-        keys = f"generate_series(1, {arguments.rows})"
-        db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM {keys} g")
-        # The first write waits for the load to settle, which is no cost of a rewrite.
-        db.execute("UPDATE t SET n = 0 WHERE id = 1")
-        print("seconds     CPU wait (ms)  errors change")
-        acknowledged = 0
-        for change in filter(re.compile(arguments.only).search, CHANGES):
-            script = f"BEGIN; {change}; COMMIT" if arguments.blocking else change
-            acknowledged += measure(cluster, db, script, arguments.rows)
-            stored = db.execute("SELECT count(*), sum(n) FROM t").fetchone()
-            assert stored == (arguments.rows, acknowledged), f"{stored} after {acknowledged} writes"
-        print(cluster.command("verify"))
+    rows, nodes = arguments.rows, arguments.nodes
+    changes = list(filter(re.compile(arguments.only).search, CHANGES))
+    blocks = [f"BEGIN; {change.replace('CONCURRENTLY ', '')}; COMMIT" for change in changes]
+    runs = run(changes, rows, nodes), run(blocks, rows, nodes), run(changes, rows // 10, nodes)
+    print("seconds     CPU wait (ms) errors CPU/block time/tenth change")
+    for change, online, block, tenth in zip(changes, *runs, strict=True):
+        print(
+            f"{online.seconds:7.2f} {online.cpu_seconds:7.2f} {online.longest_wait_ms:9.0f}",
+            f"{len(online.errors):6} {online.cpu_seconds / block.cpu_seconds:9.2f}",
+            f"{online.seconds / tenth.seconds:10.1f} {change}",
+            *online.errors[:1],
+        )
 
 
 if __name__ == "__main__":
