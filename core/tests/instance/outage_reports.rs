@@ -56,8 +56,8 @@ fn election_after_a_transfer_raises_an_alert_only_if_it_lasts() {
     let mut world = three_instances();
     world.transfer_leadership(GroupId(1), 1);
     // No vote arrives, so the candidate has deposed the leader but cannot win.
-    for at in 0..3 {
-        world.nodes[at].drops_raft = |group, message| {
+    for node in &mut world.nodes {
+        node.drops_raft = |group, message| {
             group != GroupId::RING && format!("{message:?}").contains("VoteResponse")
         };
     }

@@ -256,6 +256,7 @@ fn main() -> ExitCode {
         std::env::args().partition(|argument| ["--rewrite", "--all"].contains(&&**argument));
     let (arguments, has_flag) =
         (Arguments::from_iter(arguments), |name: &str| flags.iter().any(|flag| flag == name));
+    #[allow(clippy::disallowed_methods, reason = "the seed is an input of the test runner")]
     let seed = std::env::var("BASALT_SCRIPT_SEED").ok().map(|seed| seed.parse().unwrap());
     let (filter, rewrites) = (arguments.filter.clone(), has_flag("--rewrite"));
     let has_all_listed = filter.is_some() || has_flag("--all");
