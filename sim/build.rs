@@ -1,9 +1,25 @@
 //! Collects the names of all `sometimes!` marks and `buggify!` sites in `core`, so that a sweep can
 //! report the ones that it never reached. The list must come from the source, because a branch that
-//! never runs cannot register itself.
+//! never runs cannot register itself. For the same reason, it lists the kinds of request.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
+
+/// The enums that name requests, as in `faults::points`: the prefix of the names, the enum and its
+/// file in `core`.
+const REQUEST_ENUMS: [(&str, &str, &str); 11] = [
+    ("", "RequestKind", "src/message/request.rs"),
+    ("Shard.", "ShardRequest", "src/txn/message.rs"),
+    ("Shard.Draft.", "DraftRequest", "src/ddl/message.rs"),
+    ("Shard.Feed.", "FeedRequest", "src/feed/message.rs"),
+    ("Follower.", "FollowerRequest", "src/follower/message.rs"),
+    ("Mirror.", "MirrorRequest", "src/follower/message.rs"),
+    ("Advisory.", "AdvisoryRequest", "src/advisory/message.rs"),
+    ("Plugin.", "PluginRequest", "plugin-runtime/src/message.rs"),
+    ("Stream.", "StreamRequest", "src/message/stream.rs"),
+    ("Cold.", "ColdRequest", "src/cold/message.rs"),
+    ("Verify.", "VerifyRequest", "src/verify/message.rs"),
+];
 
 fn main() {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("set by cargo"));
@@ -14,7 +30,7 @@ fn main() {
             println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol={symbol}");
         }
     }
-    let mut marks = Vec::new();
+    let (mut marks, requests) = (Vec::new(), request_kinds(&core));
     let crates = std::fs::read_dir(&core).expect("the folder exists").flatten();
     let sources = crates.map(|entry| entry.path()).chain([core]).map(|path| path.join("src"));
     // Only the sources are watched, so that a changed test does not rebuild the simulator.
@@ -33,6 +49,28 @@ fn main() {
     out.push_str("];\n");
     let dir = PathBuf::from(std::env::var("OUT_DIR").expect("set by cargo"));
     std::fs::write(dir.join("marks.rs"), out).expect("the build directory is writable");
+    let out = format!(
+        "/// The names of all kinds of request.\npub const REQUEST_KINDS: &[&str] = &{requests:?};\n"
+    );
+    std::fs::write(dir.join("requests.rs"), out).expect("the build directory is writable");
+}
+
+/// Returns the names of the variants of [`REQUEST_ENUMS`] that contain no further enum of that list.
+fn request_kinds(core: &Path) -> Vec<String> {
+    let mut kinds = Vec::new();
+    for (prefix, name, file) in REQUEST_ENUMS {
+        let text = std::fs::read_to_string(core.join(file)).expect("the file exists");
+        let (_, body) = text.split_once(&format!("pub enum {name} {{")).expect("the enum exists");
+        for line in body.lines().take_while(|line| *line != "}") {
+            let words =
+                line.strip_prefix("    ").filter(|rest| rest.starts_with(char::is_uppercase));
+            let variant =
+                words.and_then(|words| words.split(|next: char| !next.is_alphanumeric()).next());
+            kinds.extend(variant.map(|variant| format!("{prefix}{variant}")));
+        }
+    }
+    kinds.retain(|kind| REQUEST_ENUMS.iter().all(|(prefix, ..)| *prefix != format!("{kind}.")));
+    kinds
 }
 
 fn collect(dir: &Path, marks: &mut Vec<String>) {

@@ -7,17 +7,12 @@ use basalt_core::base::format::FormatRange;
 use basalt_core::base::{BucketId, DatabaseId, GroupId, TierBuckets};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
-use basalt_core::internals::DraftRequest;
-use basalt_core::message::{
-    Body, FollowerRequest, OutcomeNotice, Request, RequestKind, ShardRequest,
-};
-use basalt_core::plugin::PluginRequest;
+use basalt_core::message::{Body, Request, RequestKind};
 use basalt_core::runtime::Now;
 use basalt_core::session::audit::{self, AuditLog, AuditRecord};
 use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 
-use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
     CORRUPT_BLOCKS, GOVERNOR_STEPS, MIGRATIONS, NodeConfig, PREPARED, RING_WAITERS, SCHEMA_LAG,
     SNAPSHOTS, SNAPSHOTS_READ, SUPERSEDED, SURPLUS_BYTES, UNOWNED_ROWS,
@@ -126,17 +121,6 @@ impl Basalt {
         }
     }
 
-    /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
-    pub fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
-        match msg.body() {
-            Body::Request(Request { id, kind, .. }) => {
-                Some(RpcMessage::Request { id: *id, step: protocol_step(kind) })
-            }
-            Body::Response(response) => Some(RpcMessage::Response { id: response.id }),
-            _ => None,
-        }
-    }
-
     /// Returns the bucket that `op` needs in a cluster configured like `identity`, or `None` unless
     /// the operation accesses one row and never waits for a transaction.
     /// `has_homes` tells whether its table is in the home of the database.
@@ -155,59 +139,6 @@ impl Basalt {
             tiers::bootstrap("default", &[("default".to_owned(), definition)].into()).ok()?;
         let home = tiers["default"].home_of(DatabaseId::DEFAULT).filter(|_| has_homes);
         Some(home.unwrap_or(tiers["default"].buckets))
-    }
-}
-
-/// Returns the protocol step that a request performs.
-fn protocol_step(kind: &RequestKind) -> ProtocolStep {
-    use ShardRequest::*;
-    let request = match kind {
-        RequestKind::Execute(_) | RequestKind::Write { .. } => return ProtocolStep::Statement,
-        RequestKind::WriteOutcome { .. }
-        | RequestKind::RollBack { .. }
-        | RequestKind::IsOpen { .. } => return ProtocolStep::Resolve,
-        RequestKind::Plugin(request) if matches!(**request, PluginRequest::Call(_)) => {
-            return ProtocolStep::Statement;
-        }
-        RequestKind::Commit { .. } => return ProtocolStep::Commit,
-        RequestKind::Ring { .. } => return ProtocolStep::Ring,
-        RequestKind::CommitDraft(_) => return ProtocolStep::CommitSchema,
-        RequestKind::Stream(_) => return ProtocolStep::Read,
-        RequestKind::ReadIndex { .. } => return ProtocolStep::Read,
-        RequestKind::SnapshotPosition { .. } => return ProtocolStep::Snapshot,
-        RequestKind::Shard { request, .. } => request,
-        RequestKind::Follower { request, .. } => match &**request {
-            FollowerRequest::Execute { request, .. } => request,
-            _ => return ProtocolStep::Other,
-        },
-        _ => return ProtocolStep::Other,
-    };
-    let is_commit =
-        |notice: &OutcomeNotice| matches!(notice, OutcomeNotice::End { commit: Some(_), .. });
-    match request {
-        Read { .. } | RunFragment { .. } => ProtocolStep::Read,
-        Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } | Restart { .. } => {
-            ProtocolStep::Write
-        }
-        Sequence(_) => ProtocolStep::Statement,
-        Draft(DraftRequest::Source { .. } | DraftRequest::Patch { .. }) => ProtocolStep::OnlineCopy,
-        Draft(_) => ProtocolStep::Schema,
-        Apply { then: Some(then), .. } if matches!(**then, Validate { .. }) => {
-            ProtocolStep::Validate
-        }
-        Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,
-        Validate { .. } => ProtocolStep::Validate,
-        Decide { .. } => ProtocolStep::Decide,
-        Outcomes(_) if !request.has_end() => ProtocolStep::Other,
-        Outcomes(notices) if notices.iter().any(is_commit) => ProtocolStep::End,
-        Outcomes(_) | ResolveOutcome { .. } | QueryVote { .. } => ProtocolStep::Resolve,
-        OpenSnapshot { .. } | ListCommitted { .. } | Freeze { .. } | Thaw { .. } => {
-            ProtocolStep::Snapshot
-        }
-        PinSnapshot { .. } => ProtocolStep::PinSnapshot,
-        IngestRows { .. } => ProtocolStep::IngestRows,
-        TakeOwnership { .. } => ProtocolStep::TakeOwnership,
-        _ => ProtocolStep::Other,
     }
 }
 

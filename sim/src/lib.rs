@@ -13,6 +13,8 @@
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a
 //!    failure.
 //!
+//! [`explore`] needs no generator: it repeats a [`scenario`] with every deviation at every step.
+//! [`serve`] lets real clients use a simulated cluster.
 //! [`comparison`] runs generated SQL without faults, and compares the replies with PostgreSQL's.
 //! [`scale`] runs one fixed scenario on thousands of instances, on the much lighter scripted host.
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
@@ -27,6 +29,7 @@ pub mod comparison;
 pub mod copies;
 pub mod determinism;
 pub mod disk;
+pub mod explore;
 pub mod failure_report;
 pub mod faults;
 pub mod feature;
@@ -43,6 +46,8 @@ pub mod queue;
 pub mod replay;
 pub mod run;
 pub mod scale;
+pub mod scenario;
+pub mod serve;
 pub mod shrink;
 pub mod sweep;
 mod timeline;

@@ -16,7 +16,6 @@ use basalt_sim::check::Check;
 use basalt_sim::comparison::{Case, Servers, Summary};
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
-use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
 use basalt_sim::feature::{Feature, names};
 use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
@@ -26,6 +25,7 @@ use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{Verdict, run, run_recorded};
 use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
 use basalt_sim::sweep::{SweepSummary, map_in_parallel, sweep};
+use basalt_sim::{explore, faults, serve};
 use basalt_sqlgen::program::Kind;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -40,6 +40,10 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum CliCommand {
+    /// Tries the interleavings and faults of a scenario, and prints the simplest that fails.
+    Explore(explore::command::Options),
+    /// Opens a PostgreSQL port to a simulated cluster, and injects faults into commits.
+    Serve(serve::sockets::Options),
     /// Runs one seed and prints its verdict and trace hash.
     Run {
         #[command(flatten)]
@@ -119,7 +123,7 @@ enum CliCommand {
         #[command(flatten)]
         source: PlanSource,
     },
-    /// Replays a failure bundle, or recordings made by `basalt run --record`.
+    /// Replays a failure bundle, or recordings made by `serve --record` or `basalt run --record`.
     Replay {
         /// Bundle directory, directory of recordings, or single recording.
         dir: PathBuf,
@@ -266,6 +270,8 @@ fn main() -> ExitCode {
         }
     };
     let result = match cli.command {
+        CliCommand::Explore(options) => on_large_stack(|| explore::command::run(&options)),
+        CliCommand::Serve(options) => on_large_stack(|| serve::sockets::run(&options)),
         CliCommand::Run { source, trace, report, bundles } => {
             run_one(&source, trace.as_deref(), report.as_deref(), &bundles)
         }
@@ -308,6 +314,11 @@ fn main() -> ExitCode {
             ExitCode::from(USAGE_EXIT_STATUS)
         }
     }
+}
+
+/// Calls `work` on a thread with the stack size that an instance needs, and waits for it.
+fn on_large_stack<R: Send>(work: impl Fn() -> R + Sync) -> R {
+    map_in_parallel(std::iter::once(()), 1, |()| work()).remove(0)
 }
 
 fn seed_range(text: &str) -> Result<(u64, u64), String> {
@@ -449,8 +460,13 @@ fn run_one(
     print_line!(
         "simulated {seconds:.1} s, events {events}, operations acknowledged {acknowledged}"
     );
+    for line in &verdict.transcript {
+        print_line!("  {line}");
+    }
     let Some(failure) = &verdict.failure else { return Ok(0) };
-    print_line!("{}", bundles.write(&plan, &verdict, SHRINK_RUNS));
+    // The explorer finds the simplest failure of a scenario first.
+    let runs = if plan.scenario.is_some() { 0 } else { SHRINK_RUNS };
+    print_line!("{}", bundles.write(&plan, &verdict, runs));
     Ok(failure.check.exit_status())
 }
 
@@ -539,6 +555,11 @@ fn describe_script(shrunk: &ShrinkResult) -> String {
 fn replay(dir: &Path) -> Result<u8, String> {
     if failure_report::plan_file(dir).exists() {
         return replay_bundle(dir);
+    }
+    if serve::recording::is_recording(dir) {
+        let replay = || serve::recording::replay(dir, &|line| print_line!("{line}"));
+        let is_same = on_large_stack(replay).map_err(in_file(dir))?;
+        return Ok(if is_same { 0 } else { Check::Determinism.exit_status() });
     }
     let found = recordings(dir)?;
     if found.is_empty() {

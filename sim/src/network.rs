@@ -209,20 +209,10 @@ impl Network {
         }
     }
 
-    /// Schedules `bytes` from instance `from` to arrive at instance `to` at `arrival_ns`,
-    /// after the messages that are sent later. The message is lost unless the link stays up.
-    pub fn send_late(
-        &self,
-        arrival_ns: u64,
-        from: u16,
-        to: u16,
-        bytes: Bytes,
-        queue: &mut Queue<SimEvent>,
-    ) {
-        let k = self.index(from, to);
-        if self.links[k].state == LinkState::Up {
-            self.schedule(k, arrival_ns, LinkEvent::Deliver { bytes, damage: None }, queue);
-        }
+    /// Returns a number that identifies the connection from `from` to `to`, if that is up.
+    pub fn epoch_if_up(&self, from: u16, to: u16) -> Option<u32> {
+        let link = &self.links[self.index(from, to)];
+        (link.state == LinkState::Up).then_some(link.epoch)
     }
 
     /// Handles an event that is due on `link`, schedules any further events in `queue`, and returns

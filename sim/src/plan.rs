@@ -19,7 +19,9 @@ use basalt_sqlgen::program::concurrent::Workload;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
+use crate::faults::points::Trigger;
 use crate::feature::{Feature, Features};
+use crate::scenario::Scenario;
 use crate::workload::program::SqlPlan;
 use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
@@ -157,6 +159,9 @@ pub struct Plan {
     /// The generated transactions on shared tables, if the run has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Workload>,
+    /// The scenario that replaces the fixed tables and the timed fault phase, if the run has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scenario: Option<Scenario>,
 }
 
 /// The instances of a cluster, their data centers and the latencies between them.
@@ -301,13 +306,22 @@ pub struct Fault {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<u16>,
     pub amount: u64,
+    /// The point for which the fault waits after `at_ms`, if it is a deviation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trigger: Option<Trigger>,
 }
 
 impl Fault {
     /// Creates a temporary fault of `nodes`, without peers and with an `amount` of 1.
     pub fn new(kind: FaultKind, at_ms: u64, for_ms: u64, nodes: &[u16]) -> Fault {
         let (for_ms, nodes) = (Some(for_ms), nodes.to_vec());
-        Fault { kind, at_ms, for_ms, nodes, peers: Vec::new(), amount: 1 }
+        Fault { kind, at_ms, for_ms, nodes, peers: Vec::new(), amount: 1, trigger: None }
+    }
+
+    /// Creates a deviation with an `amount` of 0, which waits from the start of the fault phase on.
+    /// Its instance is a placeholder, because the point determines the target.
+    pub fn at_point(kind: FaultKind, trigger: Trigger, for_ms: u64) -> Fault {
+        Fault { amount: 0, trigger: Some(trigger), ..Fault::new(kind, 0, for_ms, &[0]) }
     }
 
     /// Creates a temporary fault of the links from `nodes` to `peers`, with an `amount` of 1.
@@ -336,6 +350,9 @@ impl Fault {
         let names =
             |list: &[u16]| list.iter().map(|n| format!("n{}", n + 1)).collect::<Vec<_>>().join(",");
         let mut text = format!("{} on {}", self.kind.name(), names(&self.nodes));
+        if let Some(Trigger { point, skip, .. }) = &self.trigger {
+            text = format!("{} at {point}, skipping {skip}", self.kind.name());
+        }
         if !self.peers.is_empty() {
             text += &format!(" against {}", names(&self.peers));
         }

@@ -71,6 +71,11 @@ impl<T> Queue<T> {
         self.next_sequence += 1;
     }
 
+    /// Returns the time of the earliest event.
+    pub fn next_ns(&self) -> Option<u64> {
+        self.heap.peek().map(|Reverse(key)| key.at_ns())
+    }
+
     /// Removes the earliest event and returns it with its time in nanoseconds.
     pub fn pop(&mut self) -> Option<(u64, T)> {
         let Reverse(key) = self.heap.pop()?;

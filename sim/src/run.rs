@@ -47,23 +47,37 @@ pub fn run_seeking(plan: &Plan, sought: &[Check]) -> Verdict {
     run_world(plan, None, sought)
 }
 
-fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
+/// Resets the state that simulations share on this thread, and plants the bugs of `plan`.
+pub(crate) fn prepare_thread(plan: &Plan) {
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.has(Feature::Buggify).then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
     basalt_core::types::interned::reset();
+}
+
+fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
+    prepare_thread(plan);
+    verdict_of(plan, || run_and_check(plan, World::new(plan, recorder, sought)))
+}
+
+/// Runs the rest of `world`, whose plan is `plan`, and returns its verdict.
+pub(crate) fn check_world<'a>(plan: &'a Plan, world: World<'a>) -> Verdict {
+    verdict_of(plan, || run_and_check(plan, world))
+}
+
+/// Returns the result of `run`, or a failure of the `crash` check if it panics.
+fn verdict_of(plan: &Plan, run: impl FnOnce() -> Verdict) -> Verdict {
     // The replay command is needed only if a panic aborts the process.
     let by_seed =
         if cfg!(panic = "abort") { crate::failure_report::seed_command(plan) } else { None };
     let repeat = by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned());
-    catch_panic(repeat, || run_and_check(plan, recorder, sought)).unwrap_or_else(|panic| Verdict {
+    catch_panic(repeat, run).unwrap_or_else(|panic| Verdict {
         failure: Some(Failure::new(Check::Crash, panic)),
         ..Verdict::default()
     })
 }
 
-fn run_and_check<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
-    let world = World::new(plan, recorder, sought);
+fn run_and_check<'a>(plan: &'a Plan, world: World<'a>) -> Verdict {
     let waivers = world.waivers().clone();
     let SimOutput { mut verdict, chaos_start_ns, last_migration_ns, disturbances, requests } =
         world.run(&last_panic);

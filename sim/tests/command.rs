@@ -1,4 +1,5 @@
-//! Tests the exit statuses of the `basalt-sim` command, on which scripts rely.
+//! Tests the exit statuses of the `basalt-sim` command, on which scripts rely, and explores the
+//! scenarios.
 //!
 //! This test belongs to the simulator's own package, unlike the others in this directory. Cargo
 //! builds a package's programs only for its own integration tests, and `.ci/run` uses the simulator
@@ -37,4 +38,42 @@ fn usage_error_exits_with_64() {
     for arguments in ["sweep --seeds many", "run --plan missing.json"] {
         assert_eq!(simulator(arguments).status.code(), Some(64), "{arguments}");
     }
+}
+
+/// Explores the scenarios whose names start with `prefix`, and returns the exit status and output.
+fn explore(prefix: &str, options: &str) -> (Option<i32>, String) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let entries = dir.read_dir().expect("the directory exists").flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names: Vec<_> =
+        names.filter(|name| name.starts_with(prefix) && name.ends_with(".scenario")).collect();
+    names.sort();
+    let output = Command::new(env!("CARGO_BIN_EXE_basalt-sim"))
+        .arg("explore")
+        .args(options.split(' '))
+        .args(names)
+        .current_dir(dir)
+        .output()
+        .expect("the simulator starts");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+}
+
+/// `.ci/nightly` also checks that each kind meets every deviation.
+#[test]
+fn every_kind_of_request_has_a_scenario_or_a_reason() {
+    let (status, output) = explore("", "--switches 0 --faults 0 --coverage unsent.txt");
+    assert_eq!(status, Some(0), "{output}");
+}
+
+#[test]
+fn commits_survive_every_deviation_at_every_kind_of_point() {
+    let (status, output) = explore("commit-", "--switches 1 --points new");
+    assert_eq!(status, Some(0), "{output}");
+}
+
+#[test]
+fn request_without_a_scenario_is_reported() {
+    let (status, output) =
+        explore("commit-two-phase", "--switches 0 --faults 0 --coverage unsent.txt");
+    assert!(status == Some(1) && output.contains("no scenario sends Shard.IngestRows"), "{output}");
 }

@@ -274,6 +274,28 @@ impl Disk {
         IssuedOp { done_ns, token }
     }
 
+    /// Issues `op` as [`Disk::issue`] does, but makes it fail.
+    pub fn issue_failing(&mut self, at_ns: u64, op: DiskOp) -> IssuedOp {
+        const ALWAYS: u32 = 1_000_000;
+        let usual = self.faults.clone();
+        (self.faults.write_error_ppm, self.faults.fsync_error_ppm) = (ALWAYS, ALWAYS);
+        // Only a write or a sync has an effect although it fails.
+        let issued = match op {
+            DiskOp::WriteAt { .. } | DiskOp::Sync { .. } | DiskOp::Allocate { .. } => {
+                self.issue(at_ns, op)
+            }
+            // This completes in the same order as a read would.
+            DiskOp::ReadAt { file, .. } => {
+                self.issue(at_ns, DiskOp::ReadAt { file, offset: 0, len: 0 })
+            }
+            _ => self.issue(at_ns, DiskOp::FreeSpace),
+        };
+        let pending = self.in_flight.get_mut(&issued.token).expect("the operation is in flight");
+        pending.result = Err(io_error("operation failed"));
+        self.faults = usual;
+        issued
+    }
+
     /// Completes the operation `token` and returns its result, or `Ok(None)` if it was abandoned
     /// because the process died.
     ///

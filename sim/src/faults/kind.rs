@@ -16,7 +16,7 @@ pub enum FaultArea {
     Members,
     /// The mistakes of an operator.
     Operator,
-    /// The steps of distributed protocols, at which [step faults](super::steps) are aimed.
+    /// The steps of distributed protocols, at whose [points](super::points) a fault is aimed.
     Protocol,
 }
 
@@ -137,11 +137,16 @@ kinds! {
     99 SetLoss "topology.set-loss" Members None "the only replica of a replica set is lost for good, and an operator gives it up";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
-    75 StepDelay "step.delay" Protocol None "one message of a chosen protocol step arrives after a timeout";
-    76 StepIsolate "step.isolate" Protocol None "an instance cannot reach its replica set from a chosen protocol step on";
-    77 StepPartition "step.partition" Protocol None "a replica set is partitioned at a chosen protocol step";
-    78 StepPause "step.pause" Protocol None "an instance pauses at a chosen protocol step";
-    79 StepPowerLoss "step.power-loss" Protocol None "an instance loses power before a chosen protocol step is durable";
+    75 StepDelay "step.delay" Protocol None "one message arrives late";
+    76 StepMute "step.mute" Protocol None "an instance cannot send to its replicas from a point on";
+    77 StepPartition "step.partition" Protocol None "a replica set is cut off at a point";
+    78 StepPause "step.pause" Protocol None "an instance pauses at a point";
+    79 StepPowerLoss "step.power-loss" Protocol None "an instance loses power before a point is durable";
+    80 StepIsolate "step.isolate" Protocol None "an instance is cut off at a point";
+    81 StepCut "step.cut" Protocol None "the link of a message is cut";
+    82 StepStall "step.stall" Protocol None "a disk stalls at a point";
+    83 StepHold "step.hold" Protocol None "a point is held while another session of a scenario runs";
+    84 StepReset "step.reset" Protocol None "a scenario's connection breaks instead of getting a reply";
 }
 
 impl FaultKind {

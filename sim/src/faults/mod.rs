@@ -5,10 +5,8 @@
 //! - [`swarm`]: picks a subset of the kinds for each seed, and an intensity and duration for each
 //!   occurrence. A run with every kind enabled can mask bugs that a run with two kinds exposes
 //!   (Groce et al., "Swarm Testing", 2012).
-//! - [`leader_transfer`], [`scripted`]: scripted sequences for bugs that need one fault to follow
-//!   another.
 //! - [`cross_shard`]: faults for clusters with several replica sets.
-//! - [`steps`]: faults that are aimed at one message of a distributed protocol.
+//! - [`points`]: the messages and disk operations at which a fault can be aimed.
 //! - [`budget`]: the fault budget, which ensures that a survivable run never loses a majority of a
 //!   group's durable copies.
 //!
@@ -19,9 +17,7 @@ pub mod budget;
 pub mod coverage;
 pub mod cross_shard;
 pub mod kind;
-pub mod leader_transfer;
-pub mod scripted;
-pub mod steps;
+pub mod points;
 pub mod swarm;
 
 pub use budget::FaultBudget;

@@ -126,7 +126,15 @@ fn delay_incoming(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fa
                 let max_us = 60_000 << rng.below(4);
                 let amount = rng.range(20_000, max_us);
                 let for_ms = Some(rng.range(200, 2_000));
-                late.push(Fault { kind, at_ms: stop.at_ms, for_ms, nodes, peers, amount });
+                late.push(Fault {
+                    kind,
+                    at_ms: stop.at_ms,
+                    for_ms,
+                    nodes,
+                    peers,
+                    amount,
+                    trigger: None,
+                });
             }
         }
     }

@@ -3,12 +3,9 @@
 use basalt_core::runtime::Rng;
 
 use super::limits::SMALL_FILES;
-use super::{arbiter, mistakes};
+use super::{arbiter, deviations, mistakes};
 use crate::faults::budget::shuffle;
-use crate::faults::steps::{self, ProtocolStep, StepSchedule};
-use crate::faults::{
-    Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
-};
+use crate::faults::{Damage, FaultArea, FaultBudget, FaultKind, cross_shard, swarm};
 use crate::feature::Feature::*;
 use crate::plan::{ClientPlan, Fault, NodeTier, Plan, ServerTimeouts, Topology};
 use crate::workload::{Op, generate_probe};
@@ -19,8 +16,6 @@ const STEP_GAP_MS: u64 = 350;
 const CHAIN_GAP_MS: u64 = 900;
 /// The maximum interval between requests to migrate buckets.
 const MIGRATION_GAP_MS: u64 = 150;
-/// The duration of the fault phase with a slow link, whose cycle takes about a second.
-const SLOW_LINK_CHAOS_MS: u64 = 8_000;
 /// The number of clients that check whether the replica sets without a fault keep serving.
 const PROBES: u16 = 4;
 /// In one in this many runs, killed instances restart at new addresses.
@@ -57,12 +52,12 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
             Membership if !plan.has(Sharded) => random(&[FaultArea::Members]),
             Membership => cross_shard::joins_or_leaves(&plan.topology, chaos_ms, rng),
             Mistakes => mistakes::generate(plan, budget, rng).into_iter().collect(),
-            Chains => steps::chains(&plan.topology, chaos_ms, gap_ms(plan, CHAIN_GAP_MS), rng),
-            Failovers => failover_faults(plan, rng),
+            Chains => deviations::chains(plan, gap_ms(plan, CHAIN_GAP_MS), rng),
+            Failovers => deviations::failovers(plan, rng),
             Steps => step_faults(plan, rng),
-            Delays => steps::short_delays(&steps_of(plan), chaos_ms, rng),
-            Timeouts => timeout_faults(plan, rng),
-            Stalls => stall_faults(plan, rng),
+            Delays => deviations::short_delays(plan, rng),
+            Timeouts => deviations::timeouts(plan, STEP_GAP_MS, rng),
+            Stalls => deviations::stalls(plan, STEP_GAP_MS, rng),
             Moves => cross_shard::migrations(gap_ms(plan, MIGRATION_GAP_MS), chaos_ms, rng),
             Outage => vec![outage(plan, rng)],
             TierOutage => vec![tier_outage(plan)],
@@ -152,84 +147,15 @@ fn random_faults(
     faults
 }
 
-/// Returns the protocol steps that occur in `plan`.
-fn steps_of(plan: &Plan) -> Vec<ProtocolStep> {
-    let changes_schema =
-        plan.has_op(|op| op.is_ddl()) || plan.has(Programs) || plan.has(Maintenance);
-    let groups: [(bool, &[ProtocolStep]); 6] = [
-        (true, ProtocolStep::OF_FORWARDING),
-        (plan.has(Plugin), &[ProtocolStep::Statement; 6]),
-        (plan.has(Sharded), ProtocolStep::OF_TRANSACTIONS),
-        (plan.has(Moves), &ProtocolStep::OF_MIGRATIONS.repeat(2)),
-        (changes_schema, ProtocolStep::OF_SCHEMA_CHANGES),
-        (changes_schema, &[ProtocolStep::CommitSchema; 2]),
-    ];
-    groups.iter().filter(|(occurs, _)| *occurs).flat_map(|(_, steps)| *steps).copied().collect()
-}
-
 fn step_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    let (chaos_ms, gap_ms) = (plan.chaos_ms, gap_ms(plan, STEP_GAP_MS));
+    let gap_ms = gap_ms(plan, STEP_GAP_MS);
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
-    let schedule = StepSchedule { steps: &steps_of(plan), chaos_ms, gap_ms, timeout_ms };
-    let mut faults = steps::generate(schedule, &plan.topology, rng);
+    let mut faults = deviations::steps(plan, gap_ms, timeout_ms, rng);
     if plan.has(Paced) && plan.has(Sharded) {
         // More faults that outlast the long timeouts of a paced run would stop all its clients.
-        let short = StepSchedule { gap_ms: gap_ms / 2, timeout_ms: timeout_ms / 4, ..schedule };
-        faults.extend(steps::generate(short, &plan.topology, rng));
+        faults.extend(deviations::steps(plan, gap_ms / 2, timeout_ms / 4, rng));
     }
     faults
-}
-
-/// Generates one of several sequences that replace or delay leaders. One of them also moves the
-/// clients of `plan` behind a slow link.
-fn failover_faults(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
-    let (topology, chaos_ms, election_ms) = (&plan.topology, plan.chaos_ms, plan.election_ms());
-    match rng.below(8) {
-        0 => scripted::unnoticed_transfers(topology, election_ms, chaos_ms),
-        1 => scripted::stale_lease(topology, election_ms, chaos_ms, rng),
-        // The link must heal, because a snapshot transfer over it would take minutes.
-        2 if !plan.has(PartialHealing) => {
-            plan.chaos_ms = chaos_ms.max(SLOW_LINK_CHAOS_MS);
-            let sequence = leader_transfer::generate(topology, election_ms, plan.chaos_ms, rng);
-            let (slow, faults) = sequence.expect("the replica set has three members");
-            for client in &mut plan.clients {
-                client.stays_on = Some(slow);
-            }
-            faults
-        }
-        3 => scripted::unreliable_links(topology, chaos_ms, rng),
-        4 => {
-            plan.limits.extend(SMALL_FILES);
-            scripted::long_outage(topology, chaos_ms, rng)
-        }
-        _ => scripted::storm(chaos_ms, rng),
-    }
-}
-
-/// Generates long disk stalls at the steps that append to a log. They expose any action that relies
-/// on an uncommitted log entry.
-fn stall_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    use ProtocolStep::{Other, Read, Resolve, Snapshot, Validate, Write};
-    let mut steps = steps_of(plan);
-    steps.retain(|step| !matches!(step, Other | Read | Resolve | Snapshot | Validate | Write));
-    let timeout_ms = ServerTimeouts::of(&plan.limits).in_doubt_ms;
-    steps::long_stalls(
-        StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms },
-        rng,
-    )
-}
-
-/// Generates long faults at two of the steps that rely on a timeout.
-fn timeout_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    use ProtocolStep::{CommitSchema, Decide, End, PinSnapshot, Prepare, Resolve, Statement};
-    let mut candidates =
-        vec![Statement, Prepare, Decide, Decide, End, End, Resolve, PinSnapshot, PinSnapshot];
-    candidates.extend(plan.has_op(|op| op.is_ddl()).then_some(CommitSchema));
-    let steps = [(); 2].map(|()| *rng.choose(&candidates).expect("not empty"));
-    let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
-    let schedule =
-        StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms };
-    steps::long_faults(schedule, &plan.topology, rng)
 }
 
 /// Generates the loss of one instance's disk, in half of the plans during bucket migrations. The
@@ -247,7 +173,7 @@ fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
         faults = cross_shard::migrations(MIGRATION_GAP_MS, at_ms, rng);
     }
     let kind = FaultKind::QuorumLoss;
-    faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1 });
+    faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1, trigger: None });
     faults
 }
 
@@ -294,7 +220,7 @@ fn outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
     plan.clients.iter_mut().enumerate().for_each(pin);
     let at_ms = if rng.below(2) == 0 { 0 } else { rng.below(500) };
     let peers = if kind == FaultKind::NetHalves { spared } else { Vec::new() };
-    Fault { kind, at_ms, for_ms: Some(plan.chaos_ms), nodes, peers, amount: 1 }
+    Fault { kind, at_ms, for_ms: Some(plan.chaos_ms), nodes, peers, amount: 1, trigger: None }
 }
 
 /// Generates the loss of the second tier, which has no tables, for the whole fault phase. Adds a
@@ -340,5 +266,5 @@ fn permanent_fault(
     };
     let at_ms = rng.below(chaos_ms);
     let amount = if kind == FaultKind::DiskSlow { rng.range(20, 200) } else { 1 };
-    Fault { kind, at_ms, for_ms: None, nodes, peers, amount }
+    Fault { kind, at_ms, for_ms: None, nodes, peers, amount, trigger: None }
 }

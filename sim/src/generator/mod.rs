@@ -10,6 +10,7 @@
 
 mod arbiter;
 mod cold_tables;
+mod deviations;
 mod faults;
 pub mod features;
 mod feed;
@@ -26,6 +27,7 @@ use basalt_core::runtime::Rng;
 use crate::feature::Feature::{self, *};
 use crate::feature::Features;
 use crate::plan::{FORMAT, Plan, Recipe};
+pub(crate) use workloads::add_to as add_workloads;
 
 /// A named set of features that every seed has. The seed draws all others.
 #[derive(Clone, Copy, Debug)]

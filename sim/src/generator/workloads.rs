@@ -22,7 +22,7 @@ const BULK_ROWS: u64 = 6_000;
 /// The approximate number of requests per transaction.
 const REQUESTS_PER_TRANSACTION: u64 = 4;
 
-pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
+pub(crate) fn add_to(plan: &mut Plan, root: &Rng) {
     for feature in plan.features.clone() {
         let (chaos_ms, topology, rng) =
             (plan.chaos_ms, &plan.topology, &mut root.fork(feature.name()));

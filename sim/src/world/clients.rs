@@ -6,6 +6,7 @@ use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
+use crate::scenario::sessions;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
     Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, jobs,
@@ -30,7 +31,10 @@ impl World<'_> {
     /// run.
     pub(super) fn start_installer(&mut self) -> bool {
         let (plan, rng) = (self.plan, || self.root.fork("installer"));
-        let fixed = [operations::installer(plan, &plan.setup_options(), rng())];
+        let fixed = match plan.scenario {
+            Some(_) => sessions::installers(plan, &self.stage, &rng()),
+            None => vec![operations::installer(plan, &plan.setup_options(), rng())],
+        };
         let scripted =
             plan.plugin.iter().chain(&plan.feed).map(|spec| scripts::installer(plan, spec, rng()));
         let next = fixed
@@ -85,6 +89,7 @@ impl World<'_> {
             self.add_endpoint(0, Some(client));
         }
         self.start_feed_clients();
+        self.start_scenario();
     }
 
     /// Starts the clients with fixed operations.
@@ -137,7 +142,10 @@ impl World<'_> {
     pub(super) fn drive_client(&mut self, id: u16, input: Input) {
         let (view, first_entry) = (self.cluster_view(), self.history.borrow().entries.len());
         let Some(client) = &mut self.endpoints[usize::from(id)].client else {
-            return self.drive_upstream(id, input);
+            return match &mut self.outside_inputs {
+                Some(inputs) => inputs.push((id, input)),
+                None => self.drive_upstream(id, input),
+            };
         };
         let (was_done, result) = (client.is_done(), client.handle(view, input));
         if client.is_done() && !was_done {
@@ -146,7 +154,10 @@ impl World<'_> {
         self.check_spared_outcomes(id, first_entry);
         let (check, message) = match result {
             Ok(actions) => {
-                return actions.into_iter().for_each(|action| self.perform_action(id, action));
+                for action in actions {
+                    self.perform_action(id, action);
+                }
+                return self.follow_client(id);
             }
             Err(Problem::Unavailable(message)) => (Check::Liveness, message),
             Err(Problem::Wrong(message)) => (Check::Sql, message),
@@ -157,13 +168,17 @@ impl World<'_> {
         };
         // The run continues if the check is waived, and the client must then not leak its session.
         self.perform_action(id, ClientAction::Close);
-        self.fail(check, format!("client c{id}: {message}"));
+        // The clients of a scenario name themselves.
+        let client =
+            if self.plan.scenario.is_some() { String::new() } else { format!("client c{id}: ") };
+        self.fail(check, client + &message);
     }
 
     fn cluster_view(&self) -> ClusterView {
         let is_outage = self.is_outage();
         let mut reachable = self.reachable();
-        reachable.retain(|node| !is_outage || self.hosts[usize::from(*node)].is_running());
+        let avoids_stopped = is_outage || self.director.is_some();
+        reachable.retain(|node| !avoids_stopped || self.hosts[usize::from(*node)].is_running());
         reachable.retain(|node| !self.is_out_of_memory(*node));
         // An instance that has been expelled is no longer needed for a healthy cluster.
         let is_complete = self.plan.has_sessions() && self.plan.has(Feature::Membership);

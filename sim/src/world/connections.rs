@@ -235,6 +235,10 @@ impl World<'_> {
 
     pub(super) fn node_writes(&mut self, host: u16, at_ns: u64, conn: ConnId, bytes: Bytes) {
         let Some(connection) = self.own_connection(host, conn) else { return };
+        if self.loses_reply(host, self.connections[connection as usize].client) {
+            self.connections[connection as usize].is_broken = true;
+            return self.node_closes(host, at_ns, conn);
+        }
         self.transmit(connection, Direction::ToClient, at_ns, bytes);
     }
 

@@ -26,6 +26,9 @@ impl World<'_> {
         }
         let fault = self.plan.faults[index as usize].clone();
         self.log(format!("fault {index} begins: {}", fault.describe()));
+        if fault.trigger.is_some() {
+            return self.deviations.armed.push((index, Default::default()));
+        }
         let leader = self.target_leader(&fault);
         self.active_faults.push((index, fault.clone(), leader));
         match fault.kind.area() {
@@ -37,8 +40,7 @@ impl World<'_> {
         }
         self.apply_active_faults();
         // The duration of a deferred fault starts only when it triggers.
-        let waits_for_step = fault.kind.area() == FaultArea::Protocol;
-        if !is_deferred_power_failure(fault.kind) && !waits_for_step {
+        if !is_deferred_power_failure(fault.kind) {
             self.schedule_fault_end(index, &fault);
         }
     }
@@ -79,6 +81,7 @@ impl World<'_> {
             }
         }
         self.apply_active_faults();
+        self.release_frame(index);
         let still_faulty = remaining.map_or(Vec::new(), |remaining| remaining.nodes);
         for node in fault.nodes.iter().copied().filter(|node| !still_faulty.contains(node)) {
             self.end_fault_on(node, index, &fault);
@@ -89,6 +92,7 @@ impl World<'_> {
     /// instances. Also resets the clocks of the healed machines, and starts their processes if
     /// they are down.
     pub(super) fn heal_all(&mut self) {
+        self.deviations.armed.clear();
         if let Some(core) = &self.chosen_core {
             self.network.heal_between(core);
         }
@@ -230,7 +234,6 @@ impl World<'_> {
             FaultKind::Expel => self.expel(node),
             FaultKind::HandOver => self.transfer_leadership(fault, node),
             FaultKind::MoveBuckets => self.move_buckets(fault),
-            kind if kind.area() == FaultArea::Protocol => self.arm_step_fault(index, fault),
             FaultKind::LateJoin => {
                 self.coverage.record(fault.kind);
                 self.power_on(node);

@@ -15,6 +15,8 @@
 
 mod clients;
 mod connections;
+mod deviations;
+mod director;
 mod disturbances;
 pub mod healing;
 mod host;
@@ -24,9 +26,9 @@ pub mod phases;
 mod plugin_clients;
 pub mod power_loss;
 pub mod processes;
+mod remote_control;
 mod shadow;
 mod spans;
-mod step_faults;
 mod turns;
 mod upgrades;
 pub mod upstreams;
@@ -48,23 +50,24 @@ use crate::check::past_reads::CLOCK_ERROR_US;
 use crate::check::{Check, Disturbances, Failure, Monitor, SuccessRates, Waivers};
 use crate::clock::Clock;
 use crate::disk::Disk;
+use crate::faults::points::Point;
 use crate::faults::{FaultCounts, FaultKind};
 use crate::feature::Feature;
 use crate::network::{LinkEvent, Network};
 use crate::node::NodeConfig;
 use crate::plan::{Fault, Limit, Plan, ServerTimeouts};
 use crate::queue::Queue;
+use crate::scenario::sessions::SharedStage;
 use crate::workload::feed::history::SharedHistory;
 use crate::workload::program::ProgramHistory;
 use crate::workload::shared::Execution;
-use crate::workload::{History, RequestRecord};
+use crate::workload::{History, Input, RequestRecord};
 use clients::Endpoint;
 use connections::Connection;
 pub use disturbances::SERVED_DURING_FAULT;
 use host::Host;
 use phases::{Phase, Recovery};
 pub use spans::Span;
-use step_faults::{ArmedStep, WatchedCall};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
@@ -135,8 +138,12 @@ pub enum SimEvent {
         host: u16,
         fault: u32,
     },
-    /// A step fault that has triggered takes effect, after its delay.
-    StepFault {
+    /// The sessions of a scenario may take their next steps.
+    Direct {
+        repeats: bool,
+    },
+    /// A deviation that has fired takes effect, after its delay.
+    Strike {
         host: u16,
         fault: u32,
     },
@@ -212,9 +219,14 @@ pub struct World<'a> {
     migration_destinations: BTreeSet<GroupId>,
     /// The active faults, each with its plan index and the leader that it targeted when it started.
     active_faults: Vec<(u32, Fault, Option<u16>)>,
-    /// The step faults that have started but not triggered, in the order in which they started.
-    armed_steps: Vec<ArmedStep>,
-    watched_calls: Vec<WatchedCall>,
+    deviations: deviations::Deviations,
+    /// The state of the clients of a scenario, and their schedule during the fault phase.
+    stage: SharedStage,
+    director: Option<director::Director>,
+    /// Whether the setup of a scenario has ended. Its fault phase begins with the next step.
+    is_set_up: bool,
+    /// The undelivered inputs of real clients, by endpoint, or `None` unless those are served.
+    outside_inputs: Option<Vec<(u16, Input)>>,
     pub disturbances: Disturbances,
     /// The highest commit index of each group at the last periodic state check.
     sampled_commits: BTreeMap<GroupId, LogIndex>,
@@ -270,6 +282,12 @@ pub struct Verdict {
     pub event_log: Vec<String>,
     /// The hit count of each coverage mark that was reached and each waiver that was used.
     pub marks: BTreeMap<&'static str, u64>,
+    /// The number of deviations that have fired.
+    pub deviations: u32,
+    /// The points of a scenario's fault phase.
+    pub points: Vec<Point>,
+    /// The steps, replies and deviations of a scenario.
+    pub transcript: Vec<String>,
 }
 
 /// The raw results of a simulation, before the history is checked.
@@ -335,8 +353,11 @@ impl<'a> World<'a> {
             chosen_core: None,
             migration_destinations: BTreeSet::new(),
             active_faults: Vec::new(),
-            armed_steps: Vec::new(),
-            watched_calls: Vec::new(),
+            deviations: Default::default(),
+            stage: Rc::default(),
+            director: None,
+            is_set_up: false,
+            outside_inputs: None,
             disturbances: Disturbances::default(),
             sampled_commits: BTreeMap::new(),
             is_dense: plan.is_dense(),
@@ -376,20 +397,29 @@ impl<'a> World<'a> {
 
     fn run_to_end(&mut self) {
         crate::plugin::take_violation();
-        self.begin();
+        if !self.is_set_up {
+            self.begin();
+        }
         while self.failure.is_none() && self.phase != Phase::Over {
-            let Some((at_ns, event)) = self.queue.pop() else {
-                self.fail(Check::Liveness, "the event queue is empty".to_owned());
-                return;
-            };
-            self.now_ns = at_ns;
-            self.dispatch(event);
-            while let Some((host, incarnation)) = self.turn_now.take() {
-                self.turn(host, incarnation);
+            if self.is_set_up && self.phase == Phase::Setup {
+                self.begin_chaos();
             }
-            if self.recorder.is_some() {
-                self.update_spans();
-            }
+            self.step();
+        }
+    }
+
+    /// Handles the next event, and the turns that it causes at once.
+    fn step(&mut self) {
+        let Some((at_ns, event)) = self.queue.pop() else {
+            return self.fail(Check::Liveness, "the event queue is empty".to_owned());
+        };
+        self.now_ns = at_ns;
+        self.dispatch(event);
+        while let Some((host, incarnation)) = self.turn_now.take() {
+            self.turn(host, incarnation);
+        }
+        if self.recorder.is_some() {
+            self.update_spans();
         }
     }
 
@@ -419,9 +449,12 @@ impl<'a> World<'a> {
             SimEvent::PowerFailureTimeout { host, fault } => {
                 self.on_power_failure_timeout(host, fault)
             }
-            SimEvent::StepFault { host, fault } => self.strike(host, fault),
+            SimEvent::Direct { repeats } => self.direct(repeats),
+            SimEvent::Strike { host, fault } => self.strike(host, fault),
             SimEvent::Restart { host, incarnation } => self.restart(host, incarnation),
             SimEvent::DuplicateTurn => self.duplicate_turn(),
+            // A cluster that serves real clients has no phases, and no periodic checks.
+            SimEvent::Sample | SimEvent::PhaseCheck if self.outside_inputs.is_some() => {}
             SimEvent::Sample => self.sample(),
             SimEvent::PhaseCheck => self.check_phase(),
         }
@@ -499,6 +532,9 @@ impl<'a> World<'a> {
             pinned_clients: self.pinned_clients,
             spans: self.spans,
             event_log: self.event_log,
+            deviations: self.deviations.fired,
+            points: self.deviations.points.unwrap_or_default(),
+            transcript: std::mem::take(&mut self.stage.borrow_mut().transcript),
             ..Verdict::default()
         };
         SimOutput {

@@ -32,6 +32,7 @@ use crate::node::{
     SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SUPERSEDED, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
+use crate::scenario::sessions;
 use crate::workload::operations::Role;
 use crate::workload::{
     Input, Op, Outcome, REGISTERS, RESPONSE_NS_MAX, Wait, final_reads, final_writes,
@@ -182,14 +183,21 @@ impl World<'_> {
         match self.phase {
             Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
                 let is_installing = self.start_installer();
-                if !is_installing {
+                self.is_set_up = !is_installing && self.plan.scenario.is_some();
+                if !is_installing && !self.is_set_up {
                     self.begin_chaos();
                 }
             }
             Phase::Setup if self.now_ns >= SETUP_NS => {
                 self.fail_liveness("the cluster did not form")
             }
-            Phase::Chaos if chaos_for_ns >= chaos_ns => self.begin_heal(),
+            // The director of a scenario decides when its fault phase ends.
+            Phase::Chaos if self.director.is_some() && chaos_for_ns >= heal_ns => {
+                self.fail_liveness("the sessions did not finish");
+            }
+            Phase::Chaos if self.director.is_none() && chaos_for_ns >= chaos_ns => {
+                self.begin_heal()
+            }
             Phase::Heal if all_done && self.is_recovered() => {
                 let is_crowded = self.start_crowd();
                 if !is_crowded {
@@ -210,7 +218,7 @@ impl World<'_> {
             Phase::Audit if chaos_for_ns >= heal_ns + 2 * self.audit_ns() => {
                 self.fail_liveness("the final reads did not finish");
             }
-            Phase::Quiesce { since_ns } if self.now_ns >= since_ns + QUIESCE_NS => {
+            Phase::Quiesce { since_ns } if self.now_ns >= since_ns + self.quiesce_ns() => {
                 self.check_quiesced(since_ns)
             }
             _ => {}
@@ -259,7 +267,7 @@ impl World<'_> {
     ///
     /// A beyond-budget run requires of its instances only that the running ones have finished
     /// recovery.
-    fn is_recovered(&self) -> bool {
+    pub(super) fn is_recovered(&self) -> bool {
         let size = self.hosts.len();
         let is_led = |view: &GroupView| {
             let active = self.hosts.iter().filter(|host| host.is_running() && host.paused == 0);
@@ -374,11 +382,13 @@ impl World<'_> {
         Some(format!("{}: {view:?}; another member: {other:?}", host.config.name))
     }
 
-    fn begin_chaos(&mut self) {
+    pub(super) fn begin_chaos(&mut self) {
         self.phase = Phase::Chaos;
         self.chaos_start_ns = self.now_ns;
         self.log("the cluster is set up".to_owned());
-        self.monitor.expect_faults(!self.plan.faults.is_empty());
+        // The commands of a scenario can also replace a leader.
+        let is_timed = self.plan.scenario.is_none();
+        self.monitor.expect_faults(!self.plan.faults.is_empty() || !is_timed);
         if !self.plan.has(Feature::LoneFounder) {
             // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
@@ -386,7 +396,7 @@ impl World<'_> {
                 host.config.common_peers.clear();
             }
         }
-        for (k, fault) in self.plan.faults.iter().enumerate() {
+        for (k, fault) in self.plan.faults.iter().enumerate().filter(|_| is_timed) {
             let at_ns = self.now_ns + fault.at_ms * 1_000_000;
             self.queue.push(at_ns, SimEvent::FaultStart { fault: k as u32 });
         }
@@ -401,7 +411,7 @@ impl World<'_> {
         }
     }
 
-    fn begin_heal(&mut self) {
+    pub(super) fn begin_heal(&mut self) {
         self.phase = Phase::Heal;
 
         self.recovery.healed_ns = self.now_ns;
@@ -454,6 +464,12 @@ impl World<'_> {
             // The rest of the run could only confirm the failure.
             return self.fail(failure.check, failure.message);
         }
+        if self.plan.scenario.is_some() {
+            let auditor = sessions::auditor(self.plan, &self.stage, self.root.fork("auditor"));
+            self.phase = Phase::Audit;
+            self.add_endpoint(0, Some(auditor));
+            return;
+        }
         let is_required = !self.plan.has(Feature::BeyondBudget);
         let core: Vec<u16> = self.core().map(|host| host.config.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_required).enumerate() {
@@ -502,7 +518,12 @@ impl World<'_> {
             self.fail(Check::Feed, message);
         }
         self.phase = Phase::Quiesce { since_ns: self.now_ns };
-        self.queue.push(self.now_ns + QUIESCE_NS, SimEvent::PhaseCheck);
+        self.queue.push(self.now_ns + self.quiesce_ns(), SimEvent::PhaseCheck);
+    }
+
+    /// Returns the minimum duration of the quiesce phase. A scenario has already been calm.
+    fn quiesce_ns(&self) -> u64 {
+        if self.plan.scenario.is_some() { QUIESCE_NS / 20 } else { QUIESCE_NS }
     }
 
     /// Ends the run once all instances have released their resources and all replicas have

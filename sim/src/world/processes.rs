@@ -78,7 +78,8 @@ impl World<'_> {
             }
             self.monitor.process_ended(host);
             self.network.process_ended(self.now_ns, host, power.is_some(), &mut self.queue);
-            self.close_connections_of(host, power.is_some());
+            // The clients of a scenario have no timeouts, and rely on TCP's keepalives instead.
+            self.close_connections_of(host, power.is_some() && self.plan.scenario.is_none());
             self.close_upstreams_of(host);
         }
     }

@@ -72,7 +72,7 @@ impl World<'_> {
     /// Checks the recovery of the first instance in a dense run as soon as a change of its voters
     /// is durable. The next log entry would hide a change that was not persisted by itself.
     pub(super) fn shadow_after_membership_change(&mut self, host: u16) {
-        if !self.is_dense || host != 0 {
+        if !self.is_dense || host != 0 || self.outside_inputs.is_some() {
             return;
         }
         let machine = &mut self.hosts[usize::from(host)];

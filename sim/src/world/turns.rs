@@ -7,13 +7,14 @@ use basalt_core::runtime::{Effect, Event, Lane, PeerAddr};
 use bytes::Bytes;
 
 use super::connections::report_flushed;
+use super::deviations::Transmission;
 use super::host::InboxItem;
 use super::power_loss::IoPoint;
-use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
 use crate::check::Gauge;
-use crate::faults::steps::ProtocolStep;
+use crate::disk::Disk;
+use crate::faults::points::{ELECTION, RESTART};
 use crate::heap;
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::GroupView;
@@ -161,9 +162,9 @@ impl World<'_> {
             self.read_gauges(host, has_new_ring_entries);
             self.check_freezes();
             if before.is_none() {
-                self.trigger_chained_fault(host, ProtocolStep::Restart);
+                self.visit_step(host, RESTART);
             } else if led_now > led_before {
-                self.trigger_chained_fault(host, ProtocolStep::Election);
+                self.visit_step(host, ELECTION);
             }
             if self.monitor.ownership.changed_ns == self.now_ns {
                 self.disturbances.last_migration_ns = Some(self.now_ns);
@@ -226,12 +227,7 @@ impl World<'_> {
             }
         });
         let bytes = Bytes::copy_from_slice(&self.encoded);
-        match self.trigger_step_fault(Transmission { from: host, to, at_ns }, msg) {
-            Some(arrival_ns) => {
-                self.network.send_late(arrival_ns, host, to, bytes, &mut self.queue)
-            }
-            None => self.network.send(at_ns, host, to, lane, bytes, &mut self.queue),
-        }
+        self.send_frame(Transmission { from: host, to, at_ns }, lane, msg, bytes);
     }
 
     fn execute_effect(&mut self, host: u16, at_ns: u64, effect: Effect<Msg>) {
@@ -243,8 +239,10 @@ impl World<'_> {
             // Simulated connections have no acknowledgments.
             Effect::SetAckTimeout { .. } => {}
             Effect::Disk { op, operation } => {
+                let fails = self.visit_disk(host, at_ns, &operation);
                 let machine = &mut self.hosts[usize::from(host)];
-                let issued = machine.disk.issue(at_ns, operation);
+                let issue = if fails { Disk::issue_failing } else { Disk::issue };
+                let issued = issue(&mut machine.disk, at_ns, operation);
                 let incarnation = machine.incarnation;
                 let done = SimEvent::Disk { host, incarnation, op, token: issued.token };
                 self.queue.push(issued.done_ns, done);

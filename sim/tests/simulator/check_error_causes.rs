@@ -194,8 +194,15 @@ fn refusal_during_a_shutdown_needs_a_fault_on_that_instance() {
     for stopped in [0, 1] {
         let mut causes = ErrorCauses::default();
         let (kind, nodes, peers) = (FaultKind::ProcessStop, vec![stopped], Vec::new());
-        let stop =
-            basalt_sim::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
+        let stop = basalt_sim::plan::Fault {
+            kind,
+            at_ms: 0,
+            for_ms: None,
+            nodes,
+            peers,
+            amount: 1,
+            trigger: None,
+        };
         causes.disturbances.faults_are_active(4 * SECOND_NS, [(&stop, None)].into_iter());
         assert_eq!(accepts(&causes, &refusal()), stopped == 0);
     }
@@ -266,7 +273,15 @@ fn no_fault_explains_the_claim_of_a_conflict() {
 fn only_a_failing_disk_explains_disk_errors() {
     let mut causes = after_fault_at(10);
     let (kind, nodes, peers) = (FaultKind::DiskFull, vec![0], Vec::new());
-    let full = basalt_sim::plan::Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
+    let full = basalt_sim::plan::Fault {
+        kind,
+        at_ms: 0,
+        for_ms: None,
+        nodes,
+        peers,
+        amount: 1,
+        trigger: None,
+    };
     causes.disturbances.faults_are_active(10 * SECOND_NS, [(&full, None)].into_iter());
     causes.disturbances.faults_are_active(11 * SECOND_NS, std::iter::empty());
     assert!(accepts(&causes, &[failed(11, WRITE, "53100")]));

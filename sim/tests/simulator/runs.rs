@@ -83,17 +83,10 @@ fn assert_reaches(
 #[test]
 fn faults_that_wait_for_a_step_take_effect() {
     use FaultKind::*;
-    let cases: [(&[Feature], &[FaultKind]); 4] = [
-        (&[Bank, Chains, Replicated], &[StepIsolate, StepPowerLoss]),
-        (&[Bank, Steps, Moves], &[MoveBuckets, StepDelay, StepPowerLoss]),
-        (&[Bank, Steps, Replicated], &[StepIsolate]),
-        (&[Mixed, Steps, Sharded], &[StepPause, StepPartition]),
-    ];
-    for (features, kinds) in cases {
-        assert_reaches(features, 0, &format!("{kinds:?}"), |verdict| {
-            kinds.iter().all(|kind| verdict.coverage.count(*kind) > 0)
-        });
-    }
+    let kinds = [MoveBuckets, StepDelay, StepPowerLoss];
+    assert_reaches(&[Bank, Steps, Chains, Moves], 0, "deviations", |verdict| {
+        kinds.iter().all(|kind| verdict.coverage.count(*kind) > 0)
+    });
 }
 
 /// Rare branches that once had a bug, and comparisons that a run may skip, each with the features
@@ -303,7 +296,15 @@ fn plans_of_three() -> impl Iterator<Item = Plan> {
 }
 
 fn fault(kind: FaultKind, at_ms: u64, nodes: &[u16]) -> Fault {
-    Fault { kind, at_ms, for_ms: Some(200), nodes: nodes.to_vec(), peers: Vec::new(), amount: 4 }
+    Fault {
+        kind,
+        at_ms,
+        for_ms: Some(200),
+        nodes: nodes.to_vec(),
+        peers: Vec::new(),
+        amount: 4,
+        trigger: None,
+    }
 }
 
 /// Runs `plan` with `faults`, and asserts that it passes.

@@ -87,7 +87,8 @@ impl World<'_> {
         };
         self.phase == Phase::Chaos
             && until_ms < self.plan.chaos_ms
-            && self.armed_steps.is_empty()
+            && self.deviations.armed.is_empty()
+            && self.plan.scenario.is_none()
             && self.plan.faults.iter().all(|fault| !(now_ms..=until_ms).contains(&fault.at_ms))
             && self.active_faults.iter().all(|(_, fault, _)| lasts(fault))
     }
