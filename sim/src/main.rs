@@ -19,7 +19,7 @@ use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults::FaultKind;
 use basalt_sim::feature::{Feature, names};
 use basalt_sim::generator::{PRESETS, Preset, generate, plugin_plan};
-use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
+use basalt_sim::mutants::{EXPLORED, MutantResult, Search, mutants, test_mutants};
 use basalt_sim::plan::{Plan, Recipe};
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{Verdict, run, run_recorded};
@@ -748,7 +748,10 @@ fn describe_size(plan: &Plan) -> String {
 fn run_mutants(search: Search, only: &[String], jobs: Option<usize>) -> Result<u8, String> {
     check_canary_names(only)?;
     let mut wanted = mutants();
-    wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
+    wanted.retain(|mutant| match only {
+        [] => !EXPLORED.contains(&mutant.name),
+        _ => only.iter().any(|name| name == mutant.name),
+    });
     let progress = progress_bar(wanted.len() as u64);
     let on_result = |result: &MutantResult| {
         progress.suspend(|| print_line!("{}", result.describe()));

@@ -84,6 +84,10 @@ impl MutantResult {
     }
 }
 
+/// The bugs that need one exact event, which random runs rarely have. The tests of the
+/// [explorer](crate::explore) must find them instead.
+pub const EXPLORED: [&str; 2] = ["PrimaryWithoutState", "ForgetLostDeadlocks"];
+
 /// Returns the bugs that a simulated run can expose. The others need PostgreSQL as the oracle.
 pub fn mutants() -> Vec<Mutant> {
     let of = |name, expected_checks| Mutant { name, expected_checks };

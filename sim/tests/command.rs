@@ -77,3 +77,24 @@ fn request_without_a_scenario_is_reported() {
         explore("commit-two-phase", "--switches 0 --faults 0 --coverage unsent.txt");
     assert!(status == Some(1) && output.contains("no scenario sends Shard.IngestRows"), "{output}");
 }
+
+#[test]
+fn explorer_finds_planted_bugs() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/canaries.txt");
+    let text = std::fs::read_to_string(path).expect("the file exists");
+    let cases: Vec<Vec<&str>> = text
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| line.split(" | ").map(str::trim).collect())
+        .collect();
+    for name in basalt_sim::mutants::EXPLORED {
+        assert!(cases.iter().any(|case| case[0] == name), "canaries.txt lacks {name}");
+    }
+    for case in cases {
+        let [canary, scenario, options, message] = case[..] else {
+            panic!("invalid line {case:?}")
+        };
+        let (status, output) = explore(scenario, &format!("--canary {canary} {options}"));
+        assert!(status != Some(0) && output.contains(message), "{canary}: {output}");
+    }
+}

@@ -110,6 +110,10 @@ canaries! {
     SwitchFormatEarly => "upgrade",
     /// An in-doubt transaction is never resolved after its coordinator fails.
     NeverResolveInDoubt => "liveness answers resources",
+    /// A writer can ask the primary participant for the outcome before that has its own writes.
+    PrimaryWithoutState => "serializability invariants",
+    /// A statement that has lost a deadlock is repeated with an arbitrary priority.
+    ForgetLostDeadlocks => "invariants",
     /// A bucket is frozen during its whole copy.
     FreezeBeforeCopy => "answers",
     /// A snapshot's garbage collection pin is never released.

@@ -17,7 +17,8 @@ const STATEMENTS: &[Pattern] = &[("Write*", 3), ("Execute*", 2)];
 const COMMITS: &[Pattern] =
     &[("Shard.Prepare*", 2), ("Shard.Apply+*", 2), ("Shard.Decide*", 2), ("Shard.Outcomes+*", 2)];
 const MIGRATIONS: &[Pattern] = &[("Shard.IngestRows*", 2), ("Shard.TakeOwnership*", 2)];
-const SCHEMA_CHANGES: &[Pattern] = &[("CommitDraft*", 2), ("Shard.Draft.*", 6), ("Shard.Draft.Source*", 2)];
+const SCHEMA_CHANGES: &[Pattern] =
+    &[("CommitDraft*", 2), ("Shard.Draft.*", 6), ("Shard.Draft.Source*", 2)];
 const RESOLUTIONS: &[Pattern] = &[("Shard.Resolve*", 2), ("Shard.QueryVote*", 2), ("WriteO*", 2)];
 
 /// The maximum time that a target keeps running after its point: a few round trips.

@@ -7,7 +7,7 @@ use basalt_core::runtime::Rng;
 use basalt_sim::check::{Check, Waiver::Unavailable};
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::faults::FaultKind;
-use basalt_sim::faults::steps::{self, ProtocolStep, StepSchedule};
+use basalt_sim::faults::points::Trigger;
 use basalt_sim::feature::Feature::{self, *};
 use basalt_sim::generator::generate;
 use basalt_sim::plan::{Fault, Limit, Plan, Recipe};
@@ -146,10 +146,15 @@ fn online_rewrite_survives_a_fault_at_any_step() {
     let plans = (0..400).map(|seed| plan_of(features[seed as usize % 2], seed));
     let plans = plans.filter(|plan| plan.has_op(|op| matches!(op, Op::Schema { .. })));
     for (count, mut plan) in (1..).zip(plans) {
-        let aimed = [ProtocolStep::OnlineCopy, ProtocolStep::OnlineCopy, ProtocolStep::Schema];
-        let schedule =
-            StepSchedule { steps: &aimed, chaos_ms: plan.chaos_ms, gap_ms: 700, timeout_ms: 1_000 };
-        plan.faults = steps::generate(schedule, &plan.topology, &mut Rng::from_u64(plan.seed));
+        let rng = &mut Rng::from_u64(plan.seed);
+        let deviation = |at_ms| {
+            let points = ["Shard.Draft.Source", "Shard.Draft.Patch", "Shard.Draft.Install"];
+            let kinds = [FaultKind::StepPowerLoss, FaultKind::StepMute, FaultKind::StepDelay];
+            let trigger = Trigger::recipient_of(rng.choose(&points).unwrap());
+            let (kind, skip) = (*rng.choose(&kinds).unwrap(), rng.below(3) as u32);
+            Fault { at_ms, ..Fault::at_point(kind, Trigger { skip, ..trigger }, 500) }
+        };
+        plan.faults = (0..plan.chaos_ms).step_by(700).map(deviation).collect();
         let marks = pass(&plan, &plan.faults).marks;
         missing.retain(|mark| !marks.contains_key(*mark));
         println!("seed {}: {missing:?} remain", plan.seed);

@@ -126,7 +126,7 @@ pub async fn run(
     let (mut retry, mut lost_deadlocks) = (RetryPolicy::new(RetryScope::Transaction), 0);
     let mut contention = Contention::default();
     loop {
-        if lost_deadlocks > 0 {
+        if lost_deadlocks > 0 && !basalt_runtime::canary!(ForgetLostDeadlocks) {
             deadlocks::favor_next_transaction(&mut instance.borrow_mut(), lost_deadlocks);
         }
         let transaction = instance.borrow_mut().begin_transaction();

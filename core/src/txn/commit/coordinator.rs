@@ -318,6 +318,7 @@ async fn prepare_writers(
     // A primary that reports an abort prevents a later prepare by discarding its state of the
     // transaction. It must therefore have that state before another writer can ask.
     if writers.len() > 1
+        && !basalt_runtime::canary!(PrimaryWithoutState)
         && let Some(share) = unsent.take_first_request(primary)
     {
         let deadline = instance.borrow().env.leader_wait_deadline();
