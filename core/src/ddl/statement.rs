@@ -229,6 +229,7 @@ pub(super) async fn apply(
             let blocked = Vec::from_iter(blocking_notice(call.prepared, &held));
             return Ok([resolution.notices, blocked, warnings].concat());
         }
+        Box::pin(yielding_lock::await_other_changes(owners, call, &missing)).await?;
         for (table, mode) in missing {
             yielding_lock::lock(owners, call, &table, mode).await?;
             held.insert(table.id, mode);

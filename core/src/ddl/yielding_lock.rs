@@ -14,9 +14,10 @@ use basalt_plan::Plan;
 use basalt_runtime::Mono;
 use basalt_session::{Call, LockWait};
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{TableDef, TableRef};
 
 use super::message::DraftRequest;
+use crate::replicas::ring_replica::RingReplica;
 use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::locks::table_admission::lock_timeout;
 use crate::txn::locks::table_owners::Owners;
@@ -40,10 +41,7 @@ impl Owners<'_> {
         let deadline = timeout.map(|timeout| self.instance.borrow().env.now.mono + timeout);
         let mut queue_time = FIRST_QUEUE_TIME;
         loop {
-            self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
-            let awaited = self.await_users(pid, table, mode, deadline).await;
-            self.instance.borrow_mut().end_wait(pid);
-            awaited?;
+            self.await_users(pid, table, mode, deadline).await?;
             let (done, now) =
                 (self.transaction.completed_statements(), self.instance.borrow().env.now);
             let wait = deadline.map_or(queue_time, |end| queue_time.min(end.since(now.mono)));
@@ -65,17 +63,23 @@ impl Owners<'_> {
         mode: TableLockMode,
         deadline: Option<Mono>,
     ) -> SqlResult<()> {
-        let mut among = None;
-        loop {
-            let users = self.remaining_users(pid, table, mode, among).await?;
-            if users.is_empty() {
-                return Ok(());
+        let wait = async {
+            let mut among = None;
+            loop {
+                let users = self.remaining_users(pid, table, mode, among).await?;
+                if users.is_empty() {
+                    return Ok(());
+                }
+                if deadline.is_some_and(|end| self.instance.borrow().env.now.mono >= end) {
+                    return Err(lock_timeout());
+                }
+                among = Some(users);
             }
-            if deadline.is_some_and(|deadline| self.instance.borrow().env.now.mono >= deadline) {
-                return Err(lock_timeout());
-            }
-            among = Some(users);
-        }
+        };
+        self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
+        let awaited = wait.await;
+        self.instance.borrow_mut().end_wait(pid);
+        awaited
     }
 
     /// Waits briefly for the transactions, all or those `among`, whose use of `table` conflicts
@@ -96,6 +100,34 @@ impl Owners<'_> {
         let users: BTreeSet<_> = statuses.into_values().flat_map(|status| status.users).collect();
         Ok(Vec::from_iter(users))
     }
+}
+
+/// Waits for the other schema changes of the tables of `locks`, which the change of `call` is about
+/// to take one by one. It would otherwise keep the writers of the first table out for as long as
+/// another table is copied.
+///
+/// # Errors
+/// `55P03` after `lock_timeout`, or `40P01` for a deadlock.
+pub async fn await_other_changes(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    locks: &[(TableRef, TableLockMode)],
+) -> SqlResult<()> {
+    let Some(first) = locks.iter().position(|(_, mode)| mode.blocks_writes()) else {
+        return Ok(());
+    };
+    let instance = owners.instance;
+    let is_alone = |ring: &RingReplica| ring.state.drafts.open.len() <= 1;
+    if instance.borrow().replicas.ring.as_ref().is_none_or(is_alone) {
+        return Ok(());
+    }
+    let (pid, timeout) =
+        (call.context.values.backend_pid, call.context.settings.borrow().timeouts().lock);
+    let deadline = timeout.map(|timeout| instance.borrow().env.now.mono + timeout);
+    for (table, _) in &locks[first + 1..] {
+        owners.await_users(pid, table, TableLockMode::ShareUpdateExclusive, deadline).await?;
+    }
+    Ok(())
 }
 
 /// Locks `table` in `mode` for the schema change of `call`. A `CONCURRENTLY` statement lets writers

@@ -764,12 +764,13 @@ fn restore_repeats_concurrent_index_builds_and_keeps_an_invalid_index() {
     assert_eq!(source.sql("create unique index concurrently on t ((k / 2))"), "23505");
     source.run("delete from t where k = 7");
     source.run(super::concurrent_indexes::FUNCTIONS);
-    source.run("create unique index concurrently on t (stored(k))");
+    source.run("create table u as table t");
+    source.run("create unique index concurrently on u (stored(k))");
     source.run("create index on t (stored(id))");
     source.back_up(&mut store, Mode::Incremental).unwrap();
     let mut target = Cluster::empty(2, 61);
     target.restore(&mut store, None).unwrap();
-    assert_eq!(target.sql("select id from t where stored(k) = -9"), "9");
+    assert_eq!(target.sql("select id from u where stored(k) = -9"), "9");
     assert_eq!(target.sql("select k from t where stored(id) = -9"), "9");
     assert_eq!(target.dump(), source.dump());
     let invalid = "select indexrelid::regclass from pg_index where not indisvalid";

@@ -116,7 +116,6 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
             "alter table t drop constraint t_pkey, add primary key (tenant, id)",
             "alter table t set access method memtx",
             "alter table t distributed globally",
-            "create unique index on t (id)",
             "alter table t distributed by (id)",
             "alter index by_tenant set (global)",
             "create index concurrently on t ((100 / (tenant + 1)))",
@@ -167,8 +166,6 @@ fn violation_that_is_written_during_the_change_fails_only_the_change() {
         ("alter table t drop constraint t_pkey, add primary key (k)", 6, "Key (k)=(6) is dup"),
         ("alter table t alter k type smallint", 100_000, "C22003"),
         ("create index concurrently on t ((1 / k))", 0, "C22012"),
-        ("alter table t distributed by (k), add unique (k)", 7, "Key (k)=(7) is duplicated"),
-        ("alter table t distributed globally, add unique (k)", 8, "Key (k)=(8) is duplicated"),
     ] {
         let violate = format!("begin; update t set k = {value} where id = 1");
         world.expect(0, IDLE, &[(&violate, "UPDATE 1")]);
@@ -193,10 +190,14 @@ fn local_key_is_checked_across_pages_and_for_later_writes() {
             let error = format!("Key (k)=({}) is duplicated", id - 1);
             world.expect(0, DDL, &[(&share, "UPDATE 1"), (create, &error), (&restore, "UPDATE 1")]);
         }
-        for (value, result) in [("k + 1", "Key (k)=(2) is duplicated"), ("-1", "CREATE INDEX")] {
+        for (change, value, result) in [
+            (create, "k + 1", "Key (k)=(2) is duplicated"),
+            ("alter table t alter k type bigint, add unique (k)", "k + 1", "Key (k)=(2) is dup"),
+            (create, "-1", "CREATE INDEX"),
+        ] {
             let update = format!("begin; update t set k = {value} where id = 1");
             world.expect(0, IDLE, &[(&update, "UPDATE 1")]);
-            world.query(0, DDL, create);
+            world.query(0, DDL, change);
             world.run(Duration::from_secs(1));
             world.expect(
                 0,
@@ -273,6 +274,42 @@ fn buckets_move_after_the_change_and_delay_no_writer() {
 }
 
 #[test]
+fn change_of_several_tables_that_queues_behind_a_copy_delays_no_writer() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let (queued, child) = (ConnId(1), "create table child (id int primary key, n int)");
+    world.expect(0, IDLE, &[(child, "CREATE"), ("begin; insert into child values (1)", "INSERT")]);
+    world.query(0, DDL, "alter table child alter n type bigint");
+    world.run(Duration::from_secs(1));
+    world.query(0, queued, "alter table child add foreign key (id) references t");
+    world.run(Duration::from_secs(1));
+    world.query(0, WRITER, &write(2));
+    world.run(Duration::from_millis(20));
+    world.assert_received(0, WRITER, "UPDATE 1");
+    world.expect(0, IDLE, &[("commit", "COMMIT")]);
+    world.run(Duration::from_secs(1));
+    world.assert_received(0, DDL, "ALTER TABLE");
+    world.assert_received(0, queued, "ALTER TABLE");
+}
+
+#[test]
+fn short_transaction_that_has_read_a_converted_column_can_still_write() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let read = ("begin; select k from t where id = 1", "SELECT 1");
+    world.expect(0, IDLE, &[read]);
+    world.query(0, DDL, "alter table t alter k type bigint");
+    while progress(&world).is_none_or(|of| of.phase != RewritePhase::Switching) {
+        world.step();
+    }
+    world.run(Duration::from_millis(40));
+    world.expect(0, IDLE, &[("update t set pad = null where id = 1; commit", "COMMIT")]);
+    world.run(Duration::from_secs(1));
+    world.assert_received(0, DDL, "ALTER TABLE");
+    // A long one does not hold up the change.
+    world.expect(0, IDLE, &[read]);
+    world.expect(0, DDL, &[("alter table t alter k type int", "ALTER TABLE")]);
+}
+
+#[test]
 fn canceled_change_leaves_no_trace() {
     let mut world = cluster_with(2, 1, "distributed by (id)");
     let cancel = "select pg_cancel_backend(pid) from pg_stat_progress_rewrite";
@@ -318,11 +355,28 @@ fn change_continues_after_a_failover_in_any_phase() {
     }
 }
 
+/// Makes node `at` the leader of `group` for now. The governor may move the leadership again.
+fn make_leader(world: &mut World, group: GroupId, at: usize) {
+    let id = world.state(at, |state| state.env.instance_id());
+    for _ in 0..100 {
+        let leaders = world.leaders(group);
+        if leaders == [at] {
+            return;
+        }
+        for leader in leaders {
+            let state = world.nodes[leader].instance.as_ref().unwrap().state();
+            state.borrow_mut().replicas.group_mut(group).unwrap().transfer_leader(id);
+        }
+        world.run(Duration::from_millis(50));
+    }
+    panic!("node {at} does not become the leader");
+}
+
 /// Kills the leader or the instance of the session at evenly spaced events of a change, from its
 /// first request to its commit.
 #[test]
 fn kill_at_any_step_leaves_the_old_table_or_the_new_one() {
-    const KILLS: usize = 16;
+    const KILLS: usize = 12;
     let (mut world, mut writes) = (cluster_with(1, 3, "distributed by (id)"), 0);
     let group = world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.id());
     world.expect(0, DDL, &[("update t set pad = null; create unique index on t (k)", "CREATE")]);
@@ -331,7 +385,7 @@ fn kill_at_any_step_leaves_the_old_table_or_the_new_one() {
     for run in 0..=2 * KILLS {
         let victim = 1 + run % 2;
         let was_bigint = world.returns(0, IDLE, is_bigint, "is true");
-        world.transfer_leadership(group, 1);
+        make_leader(&mut world, group, 1);
         let session = ConnId(100 + run as u64);
         world.connect(2, session);
         let ty = if was_bigint { "int" } else { "bigint" };

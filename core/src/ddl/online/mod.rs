@@ -183,13 +183,18 @@ pub async fn run(
     switch: &Switch,
 ) -> SqlResult<CopiedTables> {
     basalt_runtime::sometimes!("schema: a table is copied while writers continue");
-    let mut copies = Vec::new();
+    let (mut copies, mut converted) = (Vec::new(), BTreeSet::new());
     for op in change.ops {
         let Some(old) = op.relation().and_then(|id| change.old_tables.get(&id)) else { continue };
         let is_copied = match op {
             SchemaOp::AlterTable(new) => only_needs_entries(old, new),
             _ => matches!(op, SchemaOp::Backfill(_)),
         };
+        if let SchemaOp::Backfill(spec) = op
+            && spec.converted.iter().any(|at| !spec.table.is_expression(*at))
+        {
+            converted.insert(old.id);
+        }
         if is_copied {
             copies.push(TableCopy::plan(owners, change, old, op)?);
         }
@@ -203,7 +208,7 @@ pub async fn run(
     let mut copier = Copier::new(participants, copies, rows_total);
     copier.copy_rows().await?;
     loop {
-        switch::lock(&mut copier).await?;
+        switch::lock(&mut copier, &converted).await?;
         if copier.finish().await? {
             break;
         }

@@ -28,12 +28,16 @@ const FIRST_QUEUE_TIME: Duration = Duration::from_millis(80);
 /// The number of attempts after which that time doubles, so that long transactions which always
 /// overlap cannot starve the change.
 const ATTEMPTS_PER_DOUBLING: u32 = 5;
+/// The number of attempts that also wait for the transactions that have only read a converted table.
+/// Such a transaction fails if it continues after the switch, but a long report must not delay that.
+const ATTEMPTS_WITH_READERS: u32 = 2;
 
-/// Locks the writers out, and keeps the copies of `copier` nearly current while it waits.
+/// Locks the writers out, and keeps the copies of `copier` nearly current while it waits. The
+/// `converted` tables have columns whose values change.
 ///
 /// # Errors
 /// `55P03` after `lock_timeout`, or the errors of catching up.
-pub async fn lock(copier: &mut Copier<'_>) -> SqlResult<()> {
+pub async fn lock(copier: &mut Copier<'_>, converted: &BTreeSet<TableId>) -> SqlResult<()> {
     let Participants { owners, call, switch, .. } = copier.participants;
     let (context, locks) = (call.context, &switch.locks[..]);
     let (instance, pid) = (owners.instance, context.values.backend_pid);
@@ -51,7 +55,13 @@ pub async fn lock(copier: &mut Copier<'_>) -> SqlResult<()> {
         }
         copier.set_phase(RewritePhase::Switching);
         let done = owners.transaction.completed_statements();
-        let locked = try_lock(owners, pid, locks, queue_time).await;
+        let mut wanted = locks.to_vec();
+        for (table, mode) in &mut wanted {
+            if attempts < ATTEMPTS_WITH_READERS && converted.contains(&table.id) {
+                *mode = TableLockMode::AccessExclusive;
+            }
+        }
+        let locked = try_lock(owners, pid, &wanted, queue_time).await;
         if copier.participants.survive(locked).await? == Some(true) {
             copier.participants.locked_after = Some(done);
             return Ok(());

@@ -148,7 +148,7 @@ impl TableCopy {
         if let Some(rewrite) = &mut self.rewrite {
             wait::next_turn(instance).await;
             let block = backfill::convert_page(instance, call, time, rewrite, rows).await?;
-            converted = Some(block).filter(|_| !rewrite.only_validates());
+            converted = (!rewrite.only_validates()).then_some(block);
         }
         blocks.extend(converted.clone());
         let new_rows: Vec<&[u8]> = match &converted {
