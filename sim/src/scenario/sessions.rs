@@ -46,6 +46,7 @@ pub struct Stage {
     pub has_fault: bool,
     /// The steps, replies and deviations so far, one per line.
     pub transcript: Vec<String>,
+    /// The latest value that any client has given each variable.
     variables: BTreeMap<String, String>,
     /// The sessions whose effects a client has been told of, or has seen.
     committed: BTreeSet<usize>,
@@ -125,7 +126,7 @@ fn client(
     let scenario = Rc::new(plan.scenario.clone().expect("the plan has a scenario"));
     let (stage, name) = (stage.clone(), name.to_owned());
     Client::new(plan, Feature::Mixed, rng, async move |session| {
-        let mut actor = Actor { session, scenario, stage, name, block: None };
+        let mut actor = Actor { session, scenario, stage, name, variables: BTreeMap::new(), block: None };
         let done = work(&mut actor).await;
         // A scenario names the errors that it permits, so they need no other cause.
         actor.session.forget_requests();
@@ -142,6 +143,8 @@ struct Actor {
     scenario: Rc<Scenario>,
     stage: SharedStage,
     name: String,
+    /// The variables that this client has set, which hide those of the others.
+    variables: BTreeMap<String, String>,
     /// The sessions that had committed when the open transaction block began, if there is one.
     block: Option<BTreeSet<usize>>,
 }
@@ -250,7 +253,7 @@ impl Actor {
 
     /// Executes `step`.
     async fn take(&mut self, step: &Step) -> Outcome {
-        let text = substitute(&step.text, &self.stage.borrow().variables);
+        let text = self.expand(step);
         let line = self.narrate(format!("{}: {}", self.name, one_line(&text)));
         let replied = match step.action {
             Action::Check => self.check().await?.map(|()| None),
@@ -279,12 +282,20 @@ impl Actor {
         Ok(Ok(()))
     }
 
-    fn store(&self, step: &Step, reply: &Reply) -> Result<(), Problem> {
+    /// Returns the text of `step`, with the values of its variables.
+    fn expand(&self, step: &Step) -> String {
+        let mut variables = self.stage.borrow().variables.clone();
+        variables.extend(self.variables.clone());
+        substitute(&step.text, &variables)
+    }
+
+    fn store(&mut self, step: &Step, reply: &Reply) -> Result<(), Problem> {
         let result = reply.results.last().filter(|result| result.rows.len() == 1);
         let result = result.ok_or_else(|| violation(step, "does not return exactly one row"))?;
         for ((name, _), value) in result.columns.iter().zip(&result.rows[0]) {
             let value = value.clone().unwrap_or_else(|| "NULL".to_owned());
-            self.stage.borrow_mut().variables.insert(name.clone(), value);
+            self.stage.borrow_mut().variables.insert(name.clone(), value.clone());
+            self.variables.insert(name.clone(), value);
         }
         Ok(())
     }
@@ -309,7 +320,7 @@ impl Actor {
         for invariant in &self.scenario.clone().invariants {
             let step = &invariant.query;
             let known = self.block.clone().unwrap_or_else(|| self.stage.borrow().committed.clone());
-            let text = substitute(&step.text, &self.stage.borrow().variables);
+            let text = self.expand(step);
             let holds = match self.query(&text).await? {
                 Ok(reply) => truth(step, &reply)?,
                 Err(error) => return Ok(Err(error)),
