@@ -66,8 +66,9 @@ fn every_kind_of_request_has_a_scenario_or_a_reason() {
 }
 
 #[test]
-fn commits_survive_every_deviation_at_every_kind_of_point() {
-    let (status, output) = explore("commit-", "--switches 1 --points new");
+fn commits_survive_every_deviation_at_every_kind_of_step() {
+    let steps = "Client,Disk,Execute,Raft.Append,Shard,Write";
+    let (status, output) = explore("commit-", &format!("--switches 1 --points new --at {steps}"));
     assert_eq!(status, Some(0), "{output}");
 }
 

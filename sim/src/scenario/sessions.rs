@@ -110,10 +110,14 @@ pub fn sessions(plan: &Plan, scenario: &Scenario, stage: &SharedStage, rng: &Rng
 /// Returns the client that judges the final state, in a cluster that has recovered.
 pub fn auditor(plan: &Plan, stage: &SharedStage, rng: Rng) -> Client {
     client(plan, stage, rng, "finally", async move |actor| {
-        let check = Step { line: 0, text: "\\check".to_owned(), action: Action::Check };
-        actor.insist_on(&[check]).await?;
+        actor.insist_on(&[implicit_check()]).await?;
         actor.insist_on(&actor.scenario.finally.clone()).await
     })
+}
+
+/// Returns the step with which the observer and the auditor evaluate the invariants.
+fn implicit_check() -> Step {
+    Step { line: 0, text: "(the invariants)".to_owned(), action: Action::Check }
 }
 
 fn client(
@@ -205,7 +209,7 @@ impl Actor {
 
     /// Evaluates the invariants whenever the director asks, until the fault phase ends.
     async fn observe(&mut self, index: usize, node: u16) -> Result<(), Problem> {
-        let check = Step { line: 0, text: "\\check".to_owned(), action: Action::Check };
+        let check = implicit_check();
         self.session.pinned_node = Some(node);
         self.session.connect().await?;
         self.session.pinned_node = None;
@@ -247,8 +251,8 @@ impl Actor {
     }
 
     fn describe_error(&self, step: &Step, error: &SqlError) -> String {
-        let place = if step.line == 0 { step.text.clone() } else { format!("line {}", step.line) };
-        format!("{place} of {} failed with {}: {}", self.name, error.sqlstate, error.message)
+        let place = if step.line == 0 { String::new() } else { format!(" on line {}", step.line) };
+        format!("{} got {}{place}: {}", self.name, error.sqlstate, error.message)
     }
 
     /// Executes `step`.
@@ -374,9 +378,11 @@ impl Actor {
     /// Adds `result` to the transcript: on the `line` of its step, unless something came between.
     fn narrate_result(&self, line: usize, result: &str) {
         let transcript = &mut self.stage.borrow_mut().transcript;
+        let is_obvious = ["BEGIN", "COMMIT", "ROLLBACK"].contains(&result)
+            && transcript[line].to_ascii_uppercase().contains(result);
         if line + 1 < transcript.len() {
             transcript.push(format!("{}: ... => {result}", self.name));
-        } else if !transcript[line].to_ascii_uppercase().ends_with(result) {
+        } else if !is_obvious {
             transcript[line] += &format!(" => {result}");
         }
     }

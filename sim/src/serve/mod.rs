@@ -87,6 +87,7 @@ pub enum Output {
 /// One connection of the application.
 struct Connection {
     endpoint: u16,
+    node: u16,
     is_accepted: bool,
     conversation: Conversation,
     /// The time since which a commit would have its reply lost, if that fault has been drawn.
@@ -109,6 +110,11 @@ pub struct Gateway {
     outputs: Vec<Output>,
 }
 
+/// The positions in [`deviations`] of the two that cut off the recipient of a confirmation: from the
+/// replicas, and from the leader.
+const ISOLATE_LEADER: u32 = 3;
+const ISOLATE_FORWARDER: u32 = 4;
+
 /// Returns the deviations that can strike a commit. They wait for its log entry, so they spare the
 /// requests that commit nothing.
 fn deviations(plan: &Plan) -> Vec<Fault> {
@@ -120,7 +126,9 @@ fn deviations(plan: &Plan) -> Vec<Fault> {
     let kinds = [(FaultKind::StepPowerLoss, 1_000), (FaultKind::StepIsolate, long_ms)];
     let both =
         |(kind, for_ms)| [&before, &after].map(|at| Fault::at_point(kind, at.clone(), for_ms));
-    kinds.into_iter().flat_map(both).collect()
+    let response = Trigger { skip: 1, ..Trigger::recipient_of("Write*") };
+    let forwarder = Fault::at_point(FaultKind::StepIsolate, response, long_ms);
+    kinds.into_iter().flat_map(both).chain([forwarder]).collect()
 }
 
 impl Gateway {
@@ -188,7 +196,7 @@ impl Gateway {
         self.world.act(endpoint, ClientAction::Connect { node, has_password: false });
         let conversation = Conversation::default();
         let open =
-            Connection { endpoint, is_accepted: false, conversation, loses_reply_since_ns: None };
+            Connection { endpoint, node, is_accepted: false, conversation, loses_reply_since_ns: None };
         self.connections.insert(connection, open);
     }
 
@@ -224,12 +232,20 @@ impl Gateway {
         if rng.below(100) >= self.fault_percent.into() {
             return;
         }
+        let deviation = match rng.below(4) {
+            0 => {
+ open.loses_reply_since_ns = Some(self.world.now_ns());
+ return;
+ }
+            // The client's instance cannot learn that the commit has succeeded, and reports 08007.
+            1 if self.world.leads_replica_set(open.node) => ISOLATE_LEADER,
+            1 => ISOLATE_FORWARDER,
+            _ => rng.below(ISOLATE_FORWARDER.into()) as u32,
+        };
         // A second fault of the cluster could cost a quorum, which no application survives.
-        if rng.below(3) == 0 {
-            open.loses_reply_since_ns = Some(self.world.now_ns());
-        } else if self.armed_for.is_none() && !self.world.is_disturbed() {
+        if self.armed_for.is_none() && !self.world.is_disturbed() {
             self.armed_for = Some(connection);
-            self.world.arm_only(Some(rng.below(self.plan.faults.len() as u64) as u32));
+            self.world.arm_only(Some(deviation));
         }
     }
 

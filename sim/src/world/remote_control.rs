@@ -1,9 +1,11 @@
 //! The interface through which the [explorer](crate::explore) and the [gateway](crate::serve) drive
 //! a cluster that has been set up.
 
+use basalt_core::base::GroupId;
+
 use super::World;
 use super::phases::Phase;
-use crate::check::Check;
+use crate::check::{Check, Monitor, Waivers};
 use crate::plan::Plan;
 use crate::workload::{ClientAction, Input};
 
@@ -32,8 +34,8 @@ impl<'a> World<'a> {
         (self.phase, self.chaos_start_ns) = (Phase::Chaos, self.now_ns);
         self.outside_inputs = Some(Vec::new());
         // An application may do things that the checks of the simulator's own workloads forbid.
-        self.waivers = crate::check::Waivers::seeking(self.plan, &[Check::Crash]);
-        self.monitor = crate::check::Monitor::new(self.waivers.clone());
+        self.waivers = Waivers::seeking(self.plan, &[Check::Crash]);
+        self.monitor = Monitor::new(self.waivers.clone());
     }
 
     pub fn now_ns(&self) -> u64 {
@@ -67,6 +69,11 @@ impl<'a> World<'a> {
             host.process.as_ref().is_some_and(|process| process.node.instance.is_ready())
         });
         ready.map(|host| host.config.node).collect()
+    }
+
+    pub fn leads_replica_set(&self, host: u16) -> bool {
+        let mut views = self.hosts[usize::from(host)].views.iter();
+        views.any(|view| view.is_leader && view.group != GroupId::RING)
     }
 
     /// Returns the last time at which the log of a replica set grew.

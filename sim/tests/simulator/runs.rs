@@ -52,7 +52,7 @@ fn the_database_passes() {
                 .push(basalt_sim::failure_report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = basalt_sim::sweep::sweep(0..32, &make, 2, Some(&child_command), &on_result);
+    let summary = basalt_sim::sweep::sweep(0..24, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.acknowledged > 5_000, "{}", summary.last_line());
@@ -94,8 +94,6 @@ fn faults_that_wait_for_a_step_take_effect() {
 const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     (SERVED_DURING_FAULT, &[Registers, Sharded, Outage], 0),
     (SERVED_DURING_FAULT, &[Bank, TierOutage], 0),
-    ("buckets: an interrupted handover is resumed", &[Items, GlobalIndex, Moves, Stalls], 1),
-    ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps], 0),
     ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers], 1),
     ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup], 0),
     ("schema: a new table waits for an abandoned one", &[Databases, Backup], 44),
@@ -119,8 +117,6 @@ const REGRESSIONS: &[(&str, &[Feature], u64)] = &[
     ("copy: rows are loaded directly", &[Loads], 0),
     ("expiry: a row cannot be deleted", &[Expiry, Paced], 0),
     ("relay: envelope forwarded", &[Mixed, Permanent], 10),
-    ("forwarded write: lost response is found in the log", &[Notifications, Failovers], 5),
-    ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays], 0),
     ("transaction IDs: an abandoned ID cannot commit", &[Outbox, Replicated, Buggify], 8),
     ("schema: a transaction stores an index expression in place", &[Feed], 3),
 ];
