@@ -37,8 +37,11 @@ jobs:
           docker compose exec -T db2 basalt admin admin.sock -c "SELECT id FROM t"
           docker compose cp db1:/usr/local/bin/basalt "$RUNNER_TEMP/basalt"
           docker compose down --volumes
-      # The image's server needs only the C library of Debian 12, not the runner's newer one.
-      - run: server/deploy/release.sh --binary "$RUNNER_TEMP/basalt" --output dist/archives
+      # These programs need only the C library of Debian 12, not the runner's newer one.
+      - run: |
+          docker build --file server/deploy/Dockerfile --target simulator --output "$RUNNER_TEMP" .
+          server/deploy/release.sh --binary "$RUNNER_TEMP/basalt" \
+              --simulator "$RUNNER_TEMP/basalt-sim" --output dist/archives
       - run: docker save --output dist/image-${{ matrix.arch }}.tar basalt
       - uses: actions/upload-artifact@v4
         with:

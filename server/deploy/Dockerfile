@@ -7,6 +7,13 @@ WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist -p basalt-server
 
+# Only the release archive has the simulator, so the image does not depend on these two stages.
+FROM build AS build-simulator
+RUN cargo build --locked --release -p basalt-sim
+
+FROM scratch AS simulator
+COPY --from=build-simulator /source/target/release/basalt-sim /
+
 FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates curl \

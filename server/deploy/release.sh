@@ -4,18 +4,21 @@
 set -euo pipefail
 
 usage() {
-  echo "usage: $0 [--binary FILE] [--output DIR]"
-  echo "  --binary FILE  package this server instead of building one with the dist profile"
-  echo "  --output DIR   write the archive to DIR instead of target/archive"
+  echo "usage: $0 [--binary FILE] [--simulator FILE] [--output DIR]"
+  echo "  --binary FILE     package this server instead of building one with the dist profile"
+  echo "  --simulator FILE  package this basalt-sim instead of building one"
+  echo "  --output DIR      write the archive to DIR instead of target/archive"
 }
 
 deploy=$(cd "$(dirname "$0")" && pwd)
 root=${deploy%/server/deploy}
 binary=
+simulator=
 output=$root/target/archive
 while [ $# -gt 0 ]; do
   case "$1:${2:+given}" in
     --binary:given) binary=$2 ;;
+    --simulator:given) simulator=$2 ;;
     --output:given) output=$2 ;;
     --help:*) usage; exit ;;
     *) usage >&2; exit 2 ;;
@@ -28,6 +31,10 @@ if [ -z "$binary" ]; then
   (cd "$root" && cargo build --locked --profile dist -p basalt-server --target-dir target)
   binary=$root/target/dist/basalt
 fi
+if [ -z "$simulator" ]; then
+  (cd "$root" && cargo build --locked --release -p basalt-sim --target-dir target)
+  simulator=$root/target/release/basalt-sim
+fi
 
 umask 022
 stage=$(mktemp -d)
@@ -35,6 +42,7 @@ trap 'rm -rf "$stage"' EXIT
 prefix=$stage/prefix
 basalt=$prefix/bin/basalt
 install -D -m 755 "$binary" "$basalt"
+install -m 755 "$simulator" "$prefix/bin/basalt-sim"
 version=$("$basalt" version)
 name=basalt-${version#basalt }-linux-$(uname -m)
 

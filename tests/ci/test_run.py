@@ -43,7 +43,12 @@ CHECKS = {
         "pytest tests/docs tests/ci",
         "basalt-jepsen test",
     ],
-    "nightly": ["pytest -m optional --require=all", "basalt-jepsen test", "run 60"],
+    "nightly": [
+        "pytest -m optional --require=all",
+        "basalt-sim explore",
+        "basalt-jepsen test",
+        "run 60",
+    ],
 }
 
 

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.paths import ROOT, server_binary
+from tests.harness.paths import ROOT, server_binary, simulator_binary
 
 DEPLOY = ROOT / "server/deploy"
 HOME = "ann's home"
@@ -29,13 +29,12 @@ def run(*command, **options):
 def archive(tmp_path_factory):
     """Builds the archive and returns its path."""
     directory = tmp_path_factory.mktemp("release")
-    # Compressing the real binary would take many seconds.
-    stand_in = directory / "server"
-    stand_in.write_text(f'#!/bin/sh\nexec "{server_binary()}" "$@"\n')
+    # Compressing the real binaries would take many seconds.
+    for name, program in (("server", server_binary()), ("simulator", simulator_binary())):
+        (directory / name).write_text(f'#!/bin/sh\nexec "{program}" "$@"\n')
+    programs = ["--binary", "server", "--simulator", "simulator"]
     for output in ("first", "second"):
-        printed = run(
-            DEPLOY / "release.sh", "--binary", "server", "--output", output, cwd=directory
-        )
+        printed = run(DEPLOY / "release.sh", *programs, "--output", output, cwd=directory)
     archive = directory / printed.strip()
     assert archive.read_bytes() == (directory / "first" / archive.name).read_bytes()
     run("sha256sum", "--check", f"{archive.name}.sha256", cwd=archive.parent)
@@ -89,6 +88,7 @@ def test_installer_provides_a_server_that_runs_the_demo(install, prefix, tmp_pat
         done = install()
         assert done.returncode == 0, done.stderr
     assert files_in(installed) == files_in(prefix)
+    assert "--fault-percent" in run(installed / "bin/basalt-sim", "serve", "--help")
     query = re.search(r"```sql\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
     assert "Toronto" in run("sh", "-c", done.stdout.splitlines()[-1], input=query)
 

@@ -130,7 +130,8 @@ fn client(
     let scenario = Rc::new(plan.scenario.clone().expect("the plan has a scenario"));
     let (stage, name) = (stage.clone(), name.to_owned());
     Client::new(plan, Feature::Mixed, rng, async move |session| {
-        let mut actor = Actor { session, scenario, stage, name, variables: BTreeMap::new(), block: None };
+        let mut actor =
+            Actor { session, scenario, stage, name, variables: BTreeMap::new(), block: None };
         let done = work(&mut actor).await;
         // A scenario names the errors that it permits, so they need no other cause.
         actor.session.forget_requests();

@@ -195,8 +195,13 @@ impl Gateway {
         let node = rng.choose(&self.world.ready_instances()).copied().unwrap_or(0);
         self.world.act(endpoint, ClientAction::Connect { node, has_password: false });
         let conversation = Conversation::default();
-        let open =
-            Connection { endpoint, node, is_accepted: false, conversation, loses_reply_since_ns: None };
+        let open = Connection {
+            endpoint,
+            node,
+            is_accepted: false,
+            conversation,
+            loses_reply_since_ns: None,
+        };
         self.connections.insert(connection, open);
     }
 
@@ -234,9 +239,9 @@ impl Gateway {
         }
         let deviation = match rng.below(4) {
             0 => {
- open.loses_reply_since_ns = Some(self.world.now_ns());
- return;
- }
+                open.loses_reply_since_ns = Some(self.world.now_ns());
+                return;
+            }
             // The client's instance cannot learn that the commit has succeeded, and reports 08007.
             1 if self.world.leads_replica_set(open.node) => ISOLATE_LEADER,
             1 => ISOLATE_FORWARDER,
