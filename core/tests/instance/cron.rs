@@ -119,6 +119,24 @@ fn copy_of_a_template_runs_no_jobs_until_the_operator_resumes_them() {
 }
 
 #[test]
+fn jobs_of_a_dump_are_paused_if_one_names_another_database() {
+    let mut world = replica_sets(1);
+    let load = |id: u32, database: &str| {
+        format!(
+            "insert into cron.job (jobid, schedule, command, database)
+             values ({id}, '1 second', 'insert into tick default values', '{database}')"
+        )
+    };
+    let elsewhere = "select cron.schedule_in_database('j', '@yearly', 'select 1', 'template1')";
+    world.expect(0, A, &[(SCHEMA, "CREATE TABLE"), (elsewhere, "SELECT 1")]);
+    world.expect(0, A, &[(&load(7, "basalt"), "INSERT 0 1")]);
+    assert!(!has_alert(&mut world, "are paused"));
+    world.expect(0, A, &[(&load(8, "original"), "jobs are paused, because job 8")]);
+    world.run(Duration::from_secs(1));
+    assert_paused_until(&mut world, "alter database basalt reset cron.launch_active_jobs");
+}
+
+#[test]
 fn jump_of_the_clock_pauses_jobs() {
     let mut world = replica_sets(1);
     start_job(&mut world, 0, EVERY_SECOND);

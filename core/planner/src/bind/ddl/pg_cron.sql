@@ -88,6 +88,16 @@ BEGIN
             THEN excluded.handled_until
             ELSE greatest(p.handled_until, excluded.handled_until) END;
     END IF;
+    -- A job whose ID the sequence has not reached comes from a dump. If it names another database,
+    -- that may be the original, which still runs the same job.
+    IF TG_OP = 'INSERT' AND NEW.database <> current_database() THEN
+        IF NEW.jobid > coalesce(pg_sequence_last_value('cron.jobid_seq'), 0) THEN
+            EXECUTE format('ALTER DATABASE %I SET cron.launch_active_jobs = off', current_database());
+            RAISE WARNING 'jobs are paused, because job % runs in database "%"', NEW.jobid, NEW.database
+                USING HINT = format('Check cron.job.database, and run ALTER DATABASE %I RESET '
+                    || 'cron.launch_active_jobs.', current_database());
+        END IF;
+    END IF;
     RETURN NULL;
 END $$;
 
