@@ -102,6 +102,11 @@ def test_classes_select_statements_also_inside_routines(connect):
         assert session.summarize(statement) == [f"SESSION {line}" for line in expected], statement
 
 
+def test_statement_of_a_routine_is_recorded_as_it_was_written(connect):
+    [record] = connect("pgaudit.log = write").run("SELECT erase(1)")
+    assert record["statement"] == "DELETE FROM note WHERE id = key"
+
+
 def test_every_way_to_read_a_table_is_recorded(connect):
     session = connect(
         "pgaudit.log = read", "pgaudit.log_relation = on", "pgaudit.log_catalog = off"

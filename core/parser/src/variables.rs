@@ -73,6 +73,21 @@ impl Variables {
         format!("USING VARIABLES {scope} ({}) {conflict}{statement}", names.join(", "))
     }
 
+    /// Returns `text` without the prefixes that [`Variables::declare_in`] and
+    /// [`Variables::lazy_text`] have added, which is the statement as its author wrote it.
+    pub fn statement_of(text: &str) -> &str {
+        let text = text.strip_prefix("USING CURSOR ").unwrap_or(text);
+        let Some(declared) = text.strip_prefix("USING VARIABLES ") else { return text };
+        let mut is_quoted = false;
+        let ends_names = |c: char| {
+            is_quoted ^= c == '"';
+            c == ')' && !is_quoted
+        };
+        let Some((_, rest)) = declared.split_once(ends_names) else { return text };
+        let clauses = [" STORED ", " CONFLICT USE_VARIABLE ", " CONFLICT ERROR ", " "];
+        clauses.into_iter().find_map(|clause| rest.strip_prefix(clause)).unwrap_or(text)
+    }
+
     /// Returns the text of `query`, which may declare variables, with the prefix `USING CURSOR`.
     pub fn lazy_text(query: &str) -> String {
         format!("USING CURSOR {query}")

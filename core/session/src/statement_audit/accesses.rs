@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use basalt_base::TableId;
 use basalt_catalog::access::{Requirement, Securable};
 use basalt_catalog::catalog::Catalog;
-use basalt_parser::{SessionStmt, normalize};
+use basalt_parser::{SessionStmt, Variables, normalize};
 use basalt_plan::foreign_key::FkAction;
 use basalt_plan::{Copy, Plan, Prepared};
 use basalt_sysviews::virtual_table;
@@ -52,7 +52,7 @@ struct RelationUse {
 /// Returns the first keyword of the statement `text` in uppercase.
 pub fn first_word(text: &str) -> String {
     let word =
-        normalize(text).split(|c: char| !c.is_ascii_alphabetic()).next().map(str::to_uppercase);
+        normalize(Variables::statement_of(text)).split(|c: char| !c.is_ascii_alphabetic()).next().map(str::to_uppercase);
     word.unwrap_or_default()
 }
 

@@ -14,7 +14,7 @@ mod repetitions;
 
 use std::sync::Arc;
 
-use basalt_parser::{SessionStmt, normalize};
+use basalt_parser::{SessionStmt, Variables, normalize};
 use basalt_plan::{Copy, OnConflict, Plan, Prepared};
 use basalt_types::Datum;
 use basalt_types::text_format::{self, truncate_utf8};
@@ -194,7 +194,7 @@ fn logged_text(settings: &AuditSettings, statement: Statement<'_>, plan: &Prepar
         Some(_) if sql.len() <= TEXT_BYTES_MAX => sql.to_owned(),
         Some(_) => format!("{}…", truncate_utf8(sql, TEXT_BYTES_MAX)),
     };
-    let mut text = render(statement.text);
+    let mut text = render(Variables::statement_of(statement.text));
     if let Plan::Session(SessionStmt::Execute { .. }) = statement.prepared.plan
         && is_data_statement(plan)
     {
@@ -297,6 +297,6 @@ fn log_change(
     if rows.is_some_and(|rows| rows < context.settings.borrow().audit_switches().changed_rows_min) {
         return;
     }
-    let (query_id, statement) = (prepared.query_id, &normalize(&prepared.text));
+    let (query_id, statement) = (prepared.query_id, &normalize(Variables::statement_of(&prepared.text)));
     engine.report_statement(context, StatementReport::LargeChange { query_id, statement, rows });
 }
