@@ -22,7 +22,7 @@ def undo(db, before):
     """Follows the manual's recipe, and returns the number of rows that it has brought back."""
     with db.transaction():
         db.execute(f"SET TRANSACTION AS OF SYSTEM TIME '{before}'")
-        with db.cursor().copy("COPY orders TO STDOUT") as copy:
+        with db.cursor().copy("COPY (TABLE orders) TO STDOUT") as copy:
             rows = b"".join(copy)
     db.execute("CREATE TEMP TABLE orders_old (LIKE orders)")
     with db.cursor().copy("COPY orders_old FROM STDIN") as copy:
