@@ -16,6 +16,8 @@ SCHEMA = f"""
     CREATE VIEW pins AS SELECT pin FROM account;
     CREATE FUNCTION erase(key int) RETURNS void LANGUAGE plpgsql AS
         $$ BEGIN DELETE FROM note WHERE id = key; END $$;
+    CREATE MATERIALIZED VIEW first_pin AS SELECT pin FROM account WHERE id = 1;
+    ALTER MATERIALIZED VIEW first_pin OWNER TO {USER};
     CREATE ROLE watcher;
     GRANT SELECT (pin), DELETE ON account TO watcher;
     GRANT ALL ON account, note, pins TO {USER};
@@ -118,6 +120,7 @@ def test_every_way_to_read_a_table_is_recorded(connect):
         "CREATE TEMP TABLE stolen AS SELECT pin FROM account WHERE id = 1",
         "DECLARE c CURSOR WITH HOLD FOR SELECT pin FROM account WHERE id = 1",
         "COPY account TO STDOUT",
+        "REFRESH MATERIALIZED VIEW first_pin",
         "EXPLAIN ANALYZE SELECT pin FROM account WHERE id = 1",
         "DO $$ BEGIN PERFORM (SELECT pin FROM account WHERE id = 1); END $$",
     ]:

@@ -51,8 +51,10 @@ struct RelationUse {
 
 /// Returns the first keyword of the statement `text` in uppercase.
 pub fn first_word(text: &str) -> String {
-    let word =
-        normalize(Variables::statement_of(text)).split(|c: char| !c.is_ascii_alphabetic()).next().map(str::to_uppercase);
+    let word = normalize(Variables::statement_of(text))
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .next()
+        .map(str::to_uppercase);
     word.unwrap_or_default()
 }
 

@@ -111,7 +111,11 @@ fn begin(
     let (class, command) = classify(plan);
     let is_logged = is_from_client && settings.logged_classes.contains(class);
     let catalog = engine.audited_catalog(context);
-    let selected = accesses::select(&settings, catalog.as_deref(), plan, class, command);
+    let mut selected = accesses::select(&settings, catalog.as_deref(), plan, class, command);
+    if let Some(insert) = refresh_plan(engine, context, plan) {
+        let (class, command) = classify(&insert);
+        selected.extend(accesses::select(&settings, catalog.as_deref(), &insert, class, command));
+    }
     let (statement_id, substatement_id) = {
         let audit = &mut *context.routines.audit.borrow_mut();
         audit.substatement_id += 1;
@@ -175,6 +179,17 @@ fn inner_plan(
         }
         _ => None,
     }
+}
+
+/// Returns the plan of the `INSERT` that `prepared` runs if it refreshes a materialized view.
+fn refresh_plan(
+    engine: &(impl StatementEngine + ?Sized),
+    context: &SessionContext,
+    prepared: &Prepared,
+) -> Option<Arc<Prepared>> {
+    let Plan::Ddl(ddl, _) = &prepared.plan else { return None };
+    let populate = ddl.populate.as_ref().filter(|populate| populate.refreshed.is_some())?;
+    engine.prepare(context, &populate.insert, &[]).ok()
 }
 
 /// Returns whether `prepared` is a query, a data change or a `CALL`.
@@ -297,6 +312,7 @@ fn log_change(
     if rows.is_some_and(|rows| rows < context.settings.borrow().audit_switches().changed_rows_min) {
         return;
     }
-    let (query_id, statement) = (prepared.query_id, &normalize(Variables::statement_of(&prepared.text)));
+    let (query_id, statement) =
+        (prepared.query_id, &normalize(Variables::statement_of(&prepared.text)));
     engine.report_statement(context, StatementReport::LargeChange { query_id, statement, rows });
 }
