@@ -457,7 +457,8 @@ impl Plan {
             response_timeout_ms: self.limits.get(&Limit::ClientTimeoutMs).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
             // A leader in format 4 does not report the values that a statement has drawn.
-            takes_numbers: self.has_op(|op| op.uses_sequence_or_fk()) && !self.has(Feature::Upgrade),
+            takes_numbers: self.has_op(|op| op.uses_sequence_or_fk())
+                && !self.has(Feature::Upgrade),
             reads: self.has(Feature::FollowerReads).then(ReadOptions::default),
         }
     }

@@ -88,12 +88,8 @@ def test_conflict_names_its_table_in_another_database(cluster):
         psycopg.connect(node.url(), dbname="shop", autocommit=True) as second,
         psycopg.connect(node.url(), autocommit=True) as viewer,
     ):
-        second.execute("CREATE DOMAIN amount AS int CHECK (VALUE >= 0)")
-        second.execute("CREATE TABLE stock AS SELECT 1::amount AS n")
+        second.execute("CREATE TABLE stock AS SELECT 1 AS n")
         first.execute("SELECT n > 0 FROM stock")
-        # The check of a parameter's domain does not prevent the replay.
-        (domain,) = second.execute("SELECT 'amount'::regtype::oid").fetchone()
-        first.pgconn.exec_params(b"SELECT $1", [b"1"], [domain])
         second.execute("UPDATE stock SET n = 2")
         first.execute("UPDATE stock SET n = n - 1")
         first.commit()

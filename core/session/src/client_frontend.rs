@@ -220,11 +220,11 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
     ) -> SqlResult<()> {
         self.session.check_may_run(prepared)?;
         let Session { client, engine, context, settings, .. } = &mut *self.session;
-        let before = context.transaction.as_ref().map_or(0, |own| own.completed_statements());
+        if prepared.is_lazy() {
+            client.journal.give_up(Obstacle::Cursor);
+        }
         let execution = execution(context, settings, prepared, params, self.formats);
-        let collected = execution::collect(client, &**engine, execution, rows).await;
-        client.journal.record_collection(context, prepared, before);
-        collected?;
+        execution::collect(client, &**engine, execution, rows).await?;
         self.session.queue_channel_actions().await
     }
 

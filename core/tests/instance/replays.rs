@@ -236,7 +236,7 @@ fn cursors_keep_their_positions_in_a_replay() {
              a: update h set v = v + 1 where id = $2 => UPDATE 1
              {}
              a: fetch gone => 34000
-             a: rollback to t => ROLLBACK
+             a: rollback to t; update h set v = v + 1 where id = $2 => UPDATE 1
              a: commit => COMMIT
              {}
              c: select '<' || sum(replays) || '>' from basalt_stat_conflicts => <1>",

@@ -113,6 +113,23 @@ fn readers_of_a_range_take_turns() {
 }
 
 #[test]
+fn readers_of_rows_on_several_leaders_take_turns() {
+    let mut cluster = Cluster::three_replica_sets();
+    let read = "VALUES_OF h where id in ($1, $2)";
+    cluster.run("c: insert into h values ($1, 10), ($2, 20) => INSERT");
+    teach(&mut cluster, read, "update h set v = v + 1 where id = $1");
+    cluster.run("a: begin => BEGIN\n b: begin => BEGIN");
+    // Each query reaches its own leader first, and then waits for the other query.
+    let sql = format!(
+        "select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from h \
+         where id in ({0}, {1}); update h set v = v + 1 where id = {0}; commit",
+        cluster.ids[0], cluster.ids[1]
+    );
+    (0..2).for_each(|at| cluster.world.query(at, ConnId(at as u64 + 1), &sql));
+    cluster.run("a => COMMIT\n b => COMMIT\n c: VALUES_OF h => <14 20>");
+}
+
+#[test]
 fn work_that_has_shown_nothing_never_fails() {
     on_both(|cluster| {
         cluster.run(
@@ -220,13 +237,14 @@ fn a_cycle_of_reservations_ends_at_once() {
         cluster.run(&format!(
             "a: begin; {first} => <12>
              b: begin; {second} => <20>
-             a: {second} => ..."
+             a: {second}; commit => ..."
         ));
         let sql = format!(
             "select '<' || coalesce(string_agg(v::text, ' ' order by id), '') || '>' from h where id = {}; commit",
             cluster.ids[0]
         );
         cluster.world.query(cluster.at[1], ConnId(2), &sql);
-        cluster.run("b => COMMIT\n a => <20>\n a: commit => COMMIT");
+        // Either may be the one that proceeds, and its commit lets the other follow.
+        cluster.run("b => COMMIT\n a => COMMIT");
     });
 }

@@ -290,24 +290,6 @@ impl Journal {
         }
     }
 
-    /// Notes that the session `context` has run the query `prepared` for its own use, after `before`
-    /// statements. A replay omits it if it depends on no row, as the check of a domain does.
-    pub fn record_collection(
-        &mut self,
-        context: &SessionContext,
-        prepared: &Prepared,
-        before: u64,
-    ) {
-        let Some(transaction) = &context.transaction else { return };
-        if prepared.is_lazy() {
-            self.give_up(Obstacle::Cursor);
-        } else if runs_routines(prepared) || prepared.access.tables().next().is_some() {
-            self.give_up(Obstacle::OtherStatement);
-        } else if self.completed == before {
-            self.completed = transaction.completed_statements();
-        }
-    }
-
     /// Frees the steps of a block that has outgrown the journal. No attempt may be in progress that
     /// could still return to one of them.
     pub fn free_if_outgrown(&mut self) {

@@ -275,7 +275,9 @@ impl Transactions {
             TurnKind::ReadAfterWrite => self.locks.held_by(turn.holder) > 0,
             _ => self.reservations.held.contains_key(&turn.holder),
         };
-        is_held && self.reservations.queued.contains_key(&id) && !self.waits_for(turn.holder, id)
+        is_held
+            && self.reservations.queued.get(&id).is_some_and(|queued| !queued.is_exempt)
+            && !self.waits_for(turn.holder, id)
     }
 
     /// Records that the transaction `id` has stopped waiting.

@@ -13,10 +13,10 @@
 //! in both rounds count, because those existed simultaneously between the rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::time::Duration;
 
 use basalt_base::{GroupId, Term, TransactionId};
-use basalt_runtime::Mono;
 use basalt_shard::row_locks::RowWait;
 
 use crate::message::{ResponseKind, ShardRequest};
@@ -32,6 +32,8 @@ pub const SEARCH_DELAY: Duration = Duration::from_millis(5);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a leader to report its lock waits.
 const COLLECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// The number of searches for which a waiter leaves a cycle of turns to another member.
+const PATIENT_SIGHTINGS: u32 = 2;
 /// The number of times that each lost deadlock halves the highest rank of a repeated statement.
 const RANK_BITS_PER_LOSS: u32 = 4;
 /// The limit on those halvings. About 4,096 IDs are then skipped to find such a rank.
@@ -130,24 +132,34 @@ async fn search_once(instance: &InstanceHandle) {
 
 /// Collects the lock waits of every leader that responds in time.
 async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
-    collect(instance, ShardRequest::ListWaits, Mono::NEVER).await
+    collect(instance, ShardRequest::ListWaits).await
 }
 
-/// Returns whether the transaction `id`, which waits for its turn until `deadline`, is part of a
-/// cycle. One round suffices, because a mistake only ends that wait early.
-pub async fn is_queued_in_cycle(
-    instance: &InstanceHandle,
-    id: TransactionId,
-    deadline: Mono,
-) -> bool {
-    is_on_cycle(&waits_for(&collect(instance, ShardRequest::ListTurns, deadline).await), id)
+/// Exempts the transaction `id`, which waits for its turn on this leader, from that wait if it closes
+/// a cycle across leaders. Runs until it is dropped. One round of requests suffices, because a
+/// mistake only ends the wait early.
+pub async fn break_cycles_of_turns(instance: &InstanceHandle, id: TransactionId) -> Infallible {
+    let (mut delay, mut sightings) = (SEARCH_DELAY, 0);
+    while instance.borrow().replicas.bucket_map.sole_owner().is_none() {
+        wait::pause_for(instance, delay).await;
+        delay = (delay * 2).min(SEARCH_INTERVAL);
+        let graph = waits_for(&collect(instance, ShardRequest::ListTurns).await);
+        sightings = if is_on_cycle(&graph, id) { sightings + 1 } else { 0 };
+        // If only one member proceeds, the others read its writes and need not fail. The cycle
+        // persists if that member is waiting for a lock instead.
+        if sightings > PATIENT_SIGHTINGS || sightings > 0 && victims(graph).contains(&id) {
+            basalt_runtime::sometimes!("reservation: a cycle across leaders is broken");
+            instance.borrow_mut().transactions.exempt_from_queue(id);
+        }
+    }
+    std::future::pending().await
 }
 
-/// Collects the waits that `request` lists from every leader that responds in time, and by `deadline`.
-async fn collect(instance: &InstanceHandle, request: ShardRequest, deadline: Mono) -> ClusterWaits {
+/// Collects the waits that `request` lists from every leader that responds in time.
+async fn collect(instance: &InstanceHandle, request: ShardRequest) -> ClusterWaits {
     let (routes, deadline) = {
         let state = instance.borrow();
-        (state.replicas.bucket_map.clone(), deadline.min(state.env.now.mono + COLLECT_TIMEOUT))
+        (state.replicas.bucket_map.clone(), state.env.now.mono + COLLECT_TIMEOUT)
     };
     let collect =
         async |group: &GroupId| match call_shard(instance, *group, request.clone(), deadline).await

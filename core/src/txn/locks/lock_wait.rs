@@ -112,24 +112,10 @@ pub async fn wait_for_turn(
         state.begin_wait(waiter.pid, WaitEvent::TransactionEnd, None);
     }
     let is_queued = move |state: &State| state.transactions.is_queued(locker.id, turn);
-    let queuing = async {
-        let mut delay = deadlocks::SEARCH_DELAY;
-        loop {
-            // Only a transaction that has used other leaders can be awaited on one of them.
-            let search_at = instance.borrow().env.now.mono + delay;
-            let until = if locker.is_distributed { turn.until.min(search_at) } else { turn.until };
-            wait::while_blocked(instance, until, is_queued).await;
-            if until == turn.until || !is_queued(&instance.borrow()) {
-                break;
-            }
-            if wait::boxed(|| deadlocks::is_queued_in_cycle(instance, locker.id, turn.until)).await
-            {
-                basalt_runtime::sometimes!("reservation: a cycle across leaders is broken");
-                break instance.borrow_mut().transactions.exempt_from_queue(locker.id);
-            }
-            delay *= 2;
-        }
-    };
+    let queuing = wait::with_background(
+        wait::while_blocked(instance, turn.until, is_queued),
+        wait::boxed(|| deadlocks::break_cycles_of_turns(instance, locker.id)),
+    );
     wait::unless_interrupted(interrupt, queuing).await;
     let state = &mut *instance.borrow_mut();
     state.end_wait(waiter.pid);
