@@ -377,7 +377,8 @@ impl<E: Engine> Session<E> {
 
     /// Fails with 25001 if `prepared` cannot run in a transaction block and would share an implicit
     /// one, with an earlier statement or, if `has_successor`, with a later one. `place` completes
-    /// the message. Plugin statements are exempt, because Picodata's scripts combine them.
+    /// the message unless the block is explicit. Plugin statements are exempt, because Picodata's
+    /// scripts combine them.
     pub(super) fn check_standalone(
         &self,
         prepared: &Prepared,
@@ -387,6 +388,10 @@ impl<E: Engine> Session<E> {
         let is_shared = has_successor || self.block.is_some();
         match standalone_command(&prepared.plan) {
             Some(command) if is_shared && !matches!(prepared.plan, Plan::Plugin(_)) => {
+                let is_explicit =
+                    self.block.as_ref().is_some_and(|block| block.state != BlockState::Implicit);
+                let place =
+                    if is_explicit { "cannot run inside a transaction block" } else { place };
                 Err(SqlError::new(SqlState::ActiveSqlTransaction, format!("{command} {place}")))
             }
             _ => Ok(()),

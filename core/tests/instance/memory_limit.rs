@@ -584,12 +584,15 @@ fn restarted_replica_is_not_reported_as_full_before_it_knows_the_other_limits() 
     let (mut world, leader) = three_near_memory_limit();
     fill(&mut world, leader);
     world.run(Duration::from_secs(1));
-    let (follower, rows) = ((leader + 1) % 3, world.state(leader, |s| s.replicas.row_bytes()));
+    let follower = (leader + 1) % 3;
     (0..3).for_each(|at| world.kill(at));
-    // The rows take more than the 90% at which a follower stops if the quorum does not need it.
-    world.nodes[follower].config.limits.memory = rows * 100 / 95;
     world.start(follower);
     world.run(Duration::from_secs(2));
+    // The rows take more than the 90% at which a follower stops if the quorum does not need it.
+    let rows = world.state(follower, |state| state.replicas.row_bytes());
+    assert!(rows > HEADROOM_BYTES / 4, "only {rows} bytes are applied");
+    set_memory(&world, follower, rows * 100 / 95);
+    world.run(Duration::from_millis(500));
     assert!(world.state(follower, |state| state.replication.is_replica_full()));
     assert_eq!(metric(&mut world, follower, "basalt_replica_full"), 0);
 }

@@ -2,7 +2,8 @@
 //!
 //! `basalt-sim` runs only the state machine. This test also runs the tasks, framing, reconnection
 //! logic and listeners around it, under an independent executor that schedules tasks at random.
-//! Only sockets, clocks and disks are simulated. In odd seeds, each process has two instances.
+//! Only sockets, clocks and disks are simulated. In the odd seeds after the default ones, each
+//! process has two instances.
 //!
 //! Each seed forms a cluster and creates tables through the admin console. Clients then run the
 //! simulator's statements and distributed transactions on any instance, while processes crash, a
