@@ -98,8 +98,12 @@ fn a_parent_stays_locked_after_its_leader_restarts() {
         world.step();
     }
     assert_eq!(world.state(2, |state| state.transactions.locks.count()), 1);
+    // The steps must take less than the in-doubt timeout, which would abort the insert.
     world.run(Duration::from_millis(100));
-    world.connect(2, ConnId(3));
+    world.begin_login(2, ConnId(3));
+    while !world.is_ready(2, ConnId(3)) {
+        world.step();
+    }
     world.query(2, ConnId(3), &format!("delete from account where id = {}", ids[2]));
     world.run(Duration::from_millis(100));
     assert!(!world.is_ready(2, ConnId(3)), "{:?}", world.response(2, ConnId(3)));
