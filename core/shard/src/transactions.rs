@@ -687,7 +687,8 @@ impl Transactions {
     pub fn is_large(&self, id: TransactionId) -> bool {
         let is_large = |open: &OpenTransaction| {
             let entry_rows = self.entry_rows.unwrap_or(TURN_ROWS);
-            open.write_bytes + open.spill.filled_bytes > TURN_BYTES
+            let bytes = open.write_bytes + open.spill.filled_bytes;
+            bytes > TURN_BYTES && bytes > TURN_BYTES + open.writes.uncounted_bytes()
                 || open.writes.has_spilled_writes()
                 || open.writes.has_more_keys_than(entry_rows)
         };

@@ -44,6 +44,15 @@ pub fn size_of_write(write: &RowWrite) -> usize {
     write.key.len() + write.row_len()
 }
 
+/// Returns the part of a write's size that does not count toward the size of a log entry. An entry
+/// normally omits shared values, but must remain bounded if it cannot.
+#[inline]
+pub fn uncounted_bytes(write: &RowWrite) -> usize {
+    const SHARED_PER_COUNTED_BYTE: usize = 32;
+    let shared = write.row.as_ref().and_then(|row| row.parts().shared());
+    shared.map_or(0, |row| row.values().len() - row.values().len() / SHARED_PER_COUNTED_BYTE)
+}
+
 /// The number of writes up to which a linear search is cheaper than building a store.
 const LISTED_WRITES_MAX: usize = 64;
 /// The number of writes for which the first one reserves space.
@@ -170,6 +179,14 @@ impl WriteBuffer {
     pub fn has_more_keys_than(&self, limit: usize) -> bool {
         (self.built_store().is_some() || self.list.writes.len() > limit)
             && self.tables().map(|table| self.table_keys(table.id)).sum::<u64>() > limit as u64
+    }
+
+    /// Returns the [`uncounted_bytes`] of the newest writes. A store has its own copies of values.
+    pub fn uncounted_bytes(&self) -> usize {
+        match self.built_store() {
+            Some(_) => 0,
+            None => self.list.newest().iter().map(uncounted_bytes).sum(),
+        }
     }
 
     /// Returns the approximate memory use in bytes.

@@ -241,3 +241,22 @@ fn update_takes_no_memory_for_a_large_value_that_it_does_not_use() {
     session.examine(&past);
     session.expect("select views || ' of ' || length(a) from d", "0 of 1000000");
 }
+
+#[test]
+fn commit_beside_large_values_takes_one_entry() {
+    let mut session = Session::new();
+    session.examine(
+        "create table d (id int primary key, a text, views int);
+        insert into d select g, repeat('x', 1000000), 0 from generate_series(1, 2) g",
+    );
+    let last = |session: &Session| {
+        session.world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.last_index().0)
+    };
+    for sql in ["begin; update d set views = 1 where id = 1; commit", "update d set views = 2"] {
+        session.world.run(Duration::from_secs(1));
+        let before = last(&session);
+        session.examine(sql);
+        assert_eq!(last(&session) - before, 1, "{sql}");
+    }
+    session.expect("select sum(views) || ' in ' || sum(length(a)) from d", "4 in 2000000");
+}

@@ -46,6 +46,7 @@ use basalt_shard::schema_change::ShardDraft;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::write_buffer::{WriteBuffer, statement_at};
+use basalt_shard::write_buffer::{size_of_write, uncounted_bytes};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::cold::{SpilledRows, SpilledVersion};
 use basalt_storage::{DIRECTORY_INDEX, Store};
@@ -97,7 +98,7 @@ pub fn entry_batch_len(writes: &[RowWrite], entry_rows: usize) -> usize {
     let is_split = basalt_runtime::buggify!("transaction: writes split into four entries");
     let rows = if is_split { (writes.len() / 4).max(1) } else { entry_rows };
     let fit = writes.iter().take(rows).take_while(|write| {
-        bytes += write.key.len() + write.row.as_ref().map_or(0, |row| row.len());
+        bytes += size_of_write(write) - uncounted_bytes(write);
         bytes <= TURN_BYTES
     });
     fit.count().max(1)
