@@ -97,7 +97,6 @@ struct Connection {
 /// A simulated cluster, with the connections of an application.
 pub struct Gateway {
     world: World<'static>,
-    plan: &'static Plan,
     fault_percent: u8,
     rng: Rng,
     connections: BTreeMap<u64, Connection>,
@@ -146,7 +145,6 @@ impl Gateway {
         world.serve();
         Ok(Gateway {
             world,
-            plan,
             fault_percent: setup.fault_percent,
             rng: Rng::from_u64(setup.seed).fork("gateway"),
             connections: BTreeMap::new(),
