@@ -22,7 +22,7 @@ from tests.harness.process import cpu_seconds
 CHANGES = [
     "ALTER TABLE t ALTER n TYPE numeric",
     "CREATE UNIQUE INDEX by_code ON t (code)",
-    "ALTER TABLE t ADD UNIQUE (code, id, tenant)",
+    "ALTER TABLE t ADD CONSTRAINT by_code UNIQUE (code, id)",
     "REINDEX TABLE CONCURRENTLY t",
     "ALTER TABLE t SET (tier = 'default')",
     "ALTER TABLE t DISTRIBUTED BY (tenant)",
@@ -30,6 +30,7 @@ CHANGES = [
     "ALTER TABLE t SET ACCESS METHOD vinyl",
     "ALTER TABLE t SET ACCESS METHOD memtx",
 ]
+LONGEST_TURN = r'basalt_net_longest_turn_cpu_seconds{.*work="([^"]+)".*} (\S+)'
 TENANTS = 1000
 WRITE_INTERVAL_SECONDS = 0.01
 # The servers count as idle once they use less than a fifth of a core for this long.
@@ -79,6 +80,11 @@ def cpu_when_idle(cluster: Cluster) -> float:
 
 def measure(cluster: Cluster, db: psycopg.Connection, change: str, rows: int) -> Cost:
     """Runs `change` beside new writers."""
+    # An index of an earlier change would add its cost to all later ones.
+    db.execute("ALTER TABLE t DROP CONSTRAINT IF EXISTS by_code")
+    db.execute("DROP INDEX IF EXISTS by_code")
+    if "REINDEX" in change:
+        db.execute("CREATE INDEX by_code ON t ((code / 2))")
     writers = [Writer(cluster.live().url(), rows) for _ in range(2)]
     used, start = cpu_when_idle(cluster), time.monotonic()
     for writer in writers:
@@ -108,7 +114,6 @@ def run(scripts: list[str], rows: int, nodes: int) -> list[Cost]:
         node.environment["BASALT_MEMORY"] = "3G"
     with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
         db.execute("CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, code int, n int)")
-        db.execute("CREATE INDEX ON t ((code / 2)) WHERE code < 1000")
         db.execute(f"INSERT INTO t SELECT g, g % {TENANTS}, g, 0 FROM generate_series(1, {rows}) g")
         # The first write waits for the load to settle, which is no cost of a rewrite.
         db.execute("UPDATE t SET n = 0 WHERE id = 1")
@@ -116,6 +121,9 @@ def run(scripts: list[str], rows: int, nodes: int) -> list[Cost]:
         acknowledged = sum(cost.acknowledged_writes for cost in costs)
         stored = db.execute("SELECT count(*), sum(n) FROM t").fetchone()
         assert stored == (rows, acknowledged), f"{stored} after {acknowledged} writes"
+        turns = re.findall(LONGEST_TURN, cluster.live().get("/metrics"))
+        seconds, work = max((float(seconds), work) for work, seconds in turns)
+        print(f"{rows} rows: the longest turn has taken {1000 * seconds:.0f} ms of CPU ({work})")
         return costs
 
 
