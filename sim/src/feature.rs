@@ -258,7 +258,7 @@ impl Feature {
             (Permanent, Membership | PartialHealing | BeyondBudget)
             | (Membership, PartialHealing | BeyondBudget)
             | (PartialHealing, BeyondBudget) => true,
-            // A step fault has no target until it triggers, so it cannot be left unhealed.
+            // A deviation has no target until it fires, so it cannot be left unhealed.
             (PartialHealing, Steps | Delays | Chains) => true,
             // These need different numbers of instances.
             (Arbiter, EvenReplicas | Tiers | Failovers | Outage)

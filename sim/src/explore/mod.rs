@@ -107,6 +107,9 @@ pub fn explore(
     runner.run_all(vec![Deviations::new()], |_, run| first = run)?;
     search.usual = first.points.iter().map(|point| point.name.clone()).collect();
     search.record(&first);
+    if plan.scenario.as_ref().is_some_and(|scenario| scenario.runs_once) {
+        return Ok(());
+    }
     let (mut switches, mut seconds) = (search.switches(&[], &first), Vec::new());
     for depth in 1..=bounds.switches {
         runner.run_all(std::mem::take(&mut switches), |deviations, run| {

@@ -10,7 +10,7 @@ use crate::feature::Feature::*;
 use crate::plan::{ClientPlan, Fault, NodeTier, Plan, ServerTimeouts, Topology};
 use crate::workload::{Op, generate_probe};
 
-/// The average interval between step faults.
+/// The average interval between deviations.
 const STEP_GAP_MS: u64 = 350;
 /// The average interval between chains of faults.
 const CHAIN_GAP_MS: u64 = 900;

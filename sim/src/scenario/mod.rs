@@ -50,6 +50,8 @@ pub struct Scenario {
     pub retry: Vec<String>,
     /// Whether the statements of a step are sent as a pipeline, instead of one query string.
     pub is_pipelined: bool,
+    /// Whether the scenario asserts something that holds only without further deviations.
+    pub runs_once: bool,
     /// The coverage marks that the run without further deviations must reach.
     pub reaches: Vec<String>,
     /// The faults of every run: deviations, and the faults that a step starts.
@@ -139,6 +141,7 @@ impl Default for Scenario {
             fault_errors: codes(&["08006", "08007", "40001", "55P03", "57P03"]),
             retry: Vec::new(),
             is_pipelined: false,
+            runs_once: false,
             reaches: Vec::new(),
             faults: Vec::new(),
             setups: Vec::new(),

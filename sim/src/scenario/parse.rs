@@ -72,6 +72,7 @@ impl Scenario {
         let (name, value) = line.split_once('=').ok_or(expected)?;
         let (name, value) = (name.trim(), value.trim());
         let words = || value.split([' ', ',']).filter(|word| !word.is_empty());
+        let flag = || value.parse::<bool>().or(Err("expected true or false"));
         let codes = || words().map(sqlstate).collect::<Result<_, _>>();
         match name {
             "replica_sets" => self.replica_sets = number(value)?,
@@ -79,7 +80,8 @@ impl Scenario {
             "errors" => self.errors = codes()?,
             "fault_errors" => self.fault_errors = codes()?,
             "retry" => self.retry = codes()?,
-            "pipeline" => self.is_pipelined = value.parse().or(Err("expected true or false"))?,
+            "pipeline" => self.is_pipelined = flag()?,
+            "runs_once" => self.runs_once = flag()?,
             "features" => self.features = words().map(feature).collect::<Result<_, _>>()?,
             "reaches" => self.reaches.push(value.to_owned()),
             "given" => self.faults.push(deviation(&words().collect::<Vec<_>>())?),

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, TransactionId};
 use basalt_core::cluster::governor::FULL_LEADER_PERIOD;
+use basalt_core::runtime::StopReason;
 
 use crate::check::Check;
 use crate::faults::{Damage, FaultArea, FaultKind};
@@ -172,7 +173,8 @@ impl World<'_> {
         }
         if leads(host, |group| group == GroupId::RING) && !self.plan.has(Feature::Membership) {
             let alerts = instance.alerts();
-            let intact = down.iter().filter(|other| !other.is_damaged);
+            let is_expelled = |host: &Host| host.stopped == Some(StopReason::Expelled);
+            let intact = down.iter().filter(|other| !other.is_damaged && !is_expelled(other));
             for name in intact.filter_map(|other| self.operator.probe.names.get(&other.config.node))
             {
                 if !alerts.iter().any(|alert| alert.starts_with(&format!("instance {name} "))) {
