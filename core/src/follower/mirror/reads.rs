@@ -274,8 +274,8 @@ pub async fn confirm(instance: &InstanceHandle, arrival: Arrival, interrupt: &In
     unless_interrupted(interrupt, confirmed).await;
 }
 
-/// Takes on the mirror the snapshot that `statement` [needs](crate::txn::snapshots::pending_snapshot)
-/// although it may read no table. Returns `false` if the leaders must take it.
+/// Takes on the mirror the snapshot that `statement` needs although it may read no table. Returns
+/// `false` if the leaders must take it.
 pub async fn fix_snapshot(
     instance: &InstanceHandle,
     statement: Statement<'_>,
