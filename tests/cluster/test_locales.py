@@ -75,3 +75,22 @@ def test_dumps_carry_the_locale_and_a_subscription_reports_another():
         run("psql", postgres.url(), "-c", "DROP DATABASE shop WITH (FORCE)")
         copy(node, postgres)
         assert names(old) == SWEDISH
+
+
+def test_icu_default_orders_chinese_characters_by_radical_and_strokes():
+    # This is the order of PostgreSQL 18 with ICU 78.
+    ordered = "丁 𠀀 丝 丝瓜 㐀 两 丽 组织 網上 问题 開發".split()
+    with Cluster(1) as cluster:
+        make_superuser(cluster)
+        (node,) = cluster.nodes
+        run("psql", node.url(), "-c", "CREATE DATABASE shop LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")
+        url = node.url().removesuffix("basalt") + "shop"
+        with psycopg.connect(url, autocommit=True) as db:
+            db.execute("CREATE TABLE person (name text PRIMARY KEY)")
+            db.execute("INSERT INTO person SELECT unnest(%s::text[])", [ordered])
+            for word in ordered:
+                query = "SELECT count(*) FROM person WHERE name LIKE %s"
+                expected = sum(other.startswith(word[0]) for other in ordered)
+                assert db.execute(query, [word[0] + "%"]).fetchone() == (expected,)
+            assert db.execute("SELECT '问题' < '開發'").fetchone() == (True,)
+        assert names(url) == ordered
