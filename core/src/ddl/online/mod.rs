@@ -35,15 +35,20 @@ mod table_copy;
 mod unique_keys;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{IndexId, SqlError, SqlResult, TableId};
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::{SchemaOp, lacking_column};
+use basalt_catalog::ddl::{BackfillSpec, SchemaOp, lacking_column};
 use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::write::table_rewrite::TableRewrite;
+use basalt_expr::function::Body;
 use basalt_expr::index_expression::is_computable;
+use basalt_expr::{Entry, Expr, Function, Volatility};
 use basalt_plan::{Plan, Prepared};
 use basalt_session::Call;
+use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{IndexDef, TableDef, TableRef};
 
@@ -52,7 +57,6 @@ use self::participants::{Participants, Storage};
 use self::source::read_source;
 pub use self::source::{Change, Switch};
 use self::table_copy::TableCopy;
-use super::backfill::plan_rewrite;
 use super::message::SourceRequest;
 use crate::state::InstanceHandle;
 use crate::txn::locks::table_owners::Owners;
@@ -96,9 +100,7 @@ pub fn is_possible(prepared: &Prepared, catalog: &Catalog, ops: &[SchemaOp]) -> 
         let old = op.relation().and_then(|id| catalog.databases.table(id));
         match (op, old) {
             (SchemaOp::Backfill(spec), Some(old)) if spec.copy.is_some() => {
-                // The rows to delete from a copy are found by converting their old versions again.
-                let rewrite = plan_rewrite(old, spec.table.clone(), spec, ops);
-                if !rewrite.is_ok_and(|rewrite| rewrite.is_repeatable()) {
+                if !is_repeatable(catalog, old, spec) {
                     return false;
                 }
                 copied.insert(old.id);
@@ -116,6 +118,31 @@ pub fn is_possible(prepared: &Prepared, catalog: &Catalog, ops: &[SchemaOp]) -> 
     }
     let changes = ops.iter().filter(|op| op.relation().is_some_and(|id| copied.contains(&id)));
     !copied.is_empty() && changes.count() == copied.len()
+}
+
+/// Returns whether converting a row of `old` by `spec` always gives the same result. The rows to
+/// delete from a copy are found by converting their old versions again.
+fn is_repeatable(catalog: &Catalog, old: &TableRef, spec: &BackfillSpec) -> bool {
+    // An expression treats every function of a user as volatile, whatever its declaration.
+    let mut mark_immutable = |part: &mut Expr| {
+        if let Expr::Call { function, .. } = part
+            && matches!(function.body, Body::User(_))
+            && let Some(def) = catalog.functions.by_oid(function.oid)
+            && def.volatility == FunctionVolatility::Immutable
+        {
+            let marked =
+                Function { volatility: Volatility::Immutable, ..Function::clone(function) };
+            *function = Entry::Made(Arc::new(marked));
+        }
+    };
+    let mut columns = Vec::new();
+    for encoded in &spec.columns {
+        let Ok(mut value) = Expr::from_bytes(encoded.clone()) else { return false };
+        value.rewrite(&mut mark_immutable);
+        columns.push(value);
+    }
+    let rewrite = TableRewrite::new(old, spec.table.clone(), columns, &spec.converted);
+    spec.sequences.is_empty() && rewrite.is_ok_and(|rewrite| rewrite.is_repeatable())
 }
 
 /// Returns whether an event trigger has written to one of the tables of `locks` in the transaction
