@@ -149,6 +149,7 @@ def count_basalt(directory, workloads=WORKLOADS, setting=None):
     cluster = Cluster(1, binary=servers.BINARY)
     (node,) = cluster.nodes
     node.binary = under_callgrind(servers.BINARY, directory)
+    node.startup_seconds = 120
 
     def counts(workload, transactions):
         run("vgdb", f"--pid={node.process.pid}", "dump")
