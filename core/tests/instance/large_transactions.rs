@@ -422,7 +422,8 @@ fn interrupted_index_build_stores_all_expressions_or_none() {
             [(has_spilled, "\n0\n"), (has_stored_entries, "\n0\n"), (is_decided, "\n1\n")]
         {
             let mut world = session.world;
-            world.query(0, OTHER, BUILD);
+            // Outside a block, the build would copy the table instead of updating it.
+            world.query(0, OTHER, &format!("begin; {BUILD}; commit"));
             step_until(&mut world, is_due);
             world.kill(0);
             world.run(Duration::from_secs(3));
