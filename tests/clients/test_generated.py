@@ -47,6 +47,14 @@ def test_new_programs_have_the_results_of_postgresql(postgres):
     compare_programs(postgres, datetime.date.today().toordinal() * 1000, 600)
 
 
+@pytest.mark.optional
+def test_a_lost_uniqueness_check_is_not_accepted(postgres):
+    command = [simulator_binary(), "sql", "--seeds", "1..11", "--postgres", postgres]
+    command += ["--calls", "0", "--shrink-runs", "0", "--canary", "SkipUpdateUniqueCheck"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "-- no evidence for: PostgreSQL checks keys" in result.stdout, result.stdout
+
+
 @pytest.mark.parametrize(
     ("topology", "shares"), [("three", 12), *(in_full(topology, 1) for topology in TOPOLOGIES)]
 )
