@@ -83,7 +83,7 @@ pub enum ShardRequest {
     /// [final](crate::txn::commit::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
     /// Checks, buffers and prepares one replica set's share of an
-    /// [autocommit insert](crate::txn::commit::point_insert), and responds with a final vote.
+    /// [autocommit insert](crate::txn::remote::point_insert), and responds with a final vote.
     Insert(Box<InsertShare>),
     /// Closes the transaction's [gate](crate::txn::commit::gates) to all but the `admitted`
     /// transactions, or opens it for `None`. Returns the transactions that its owner must wait for.

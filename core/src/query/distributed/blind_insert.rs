@@ -3,7 +3,7 @@
 //! Such a statement reads only to check its constraints, and those usually hold. It therefore runs
 //! once against a reader that answers as they require: each new key is absent, and each parent
 //! exists. Its writes and parents then give its exact route. If they are on several replica sets,
-//! those check the assumptions as they [commit](crate::txn::commit::point_insert) the row.
+//! those check the assumptions as they [commit](crate::txn::remote::point_insert) the row.
 
 use std::cell::RefCell;
 
@@ -28,7 +28,7 @@ use crate::replicas::bucket_map::BucketMap;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit::definitions::check_definitions;
 use crate::txn::commit::large_commit::is_large;
-use crate::txn::commit::point_insert::{self, Insert, InsertOutcome};
+use crate::txn::remote::point_insert::{self, Insert, InsertOutcome};
 use crate::wait::next_turn;
 
 /// The result of [`run`].

@@ -23,7 +23,6 @@ pub mod local_commit;
 pub mod one_round;
 pub mod outcomes;
 pub mod participant;
-pub mod point_insert;
 pub mod restart;
 pub mod unsent_writes;
 

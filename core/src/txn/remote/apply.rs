@@ -184,7 +184,7 @@ pub fn is_row_available(
 impl State {
     /// Takes `locks`, which are those of `batch`, and buffers its writes. Returns the conflict
     /// instead if that must wait.
-    pub(in crate::txn) fn try_apply(
+    pub(super) fn try_apply(
         &mut self,
         progress: TransactionProgress,
         locks: &[LockRequest],

@@ -5,4 +5,5 @@ pub mod apply;
 pub mod apply_batches;
 pub mod fill;
 pub mod global_copies;
+pub mod point_insert;
 pub mod remote_read;

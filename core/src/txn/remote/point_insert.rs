@@ -3,7 +3,7 @@
 //!
 //! The coordinator [assumes](crate::query::distributed::blind_insert) that the keys are new and that
 //! the parents exist. Each participant checks its share of those assumptions, and gives a
-//! [final vote](super::one_round) in the same turn:
+//! [final vote](crate::txn::commit::one_round) in the same turn:
 //!
 //! ```text
 //!   coordinator ─┬► row's set      the key is absent: prepare the row
@@ -29,10 +29,11 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{row_locked, transaction_lost};
 use basalt_types::RowWrite;
 
-use super::coordinator::{DefinitionCheck, follow_votes};
-use super::forwarded_write::write_id;
-use super::one_round::{self, Votes};
-use super::participant::prepare_at_once;
+use crate::txn::commit::coordinator::{DefinitionCheck, follow_votes};
+use crate::txn::commit::forget;
+use crate::txn::commit::forwarded_write::write_id;
+use crate::txn::commit::one_round::{self, Votes};
+use crate::txn::commit::participant::prepare_at_once;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::client::call_leader_once;
 use crate::state::{InstanceHandle, State};
@@ -41,7 +42,7 @@ use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::message::{ApplyBatch, InsertShare, RowLocator};
 use crate::txn::open_transactions::stored_table;
-use crate::txn::remote::apply::{is_row_available, lock_requests};
+use super::apply::{is_row_available, lock_requests};
 use crate::wait;
 
 /// An insert that has been evaluated without reading a row.
@@ -109,7 +110,7 @@ pub async fn commit(
     let done =
         follow_votes(instance, &transaction, primary, votes, deadline, check, interrupt).await;
     instance.borrow_mut().monitor.record_commit_reply(transaction.id(), done.as_ref().err());
-    super::forget(instance, &transaction);
+    forget(instance, &transaction);
     match done {
         Ok(()) => Ok(InsertOutcome::Committed),
         Err(error) if error.state == SqlState::TransactionResolutionUnknown => Err(error),
