@@ -46,7 +46,6 @@ pub mod queue;
 pub mod replay;
 pub mod run;
 pub mod scale;
-pub mod scenario;
 pub mod serve;
 pub mod shrink;
 pub mod sweep;

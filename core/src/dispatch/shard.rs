@@ -12,8 +12,8 @@ use crate::transport::held_responses::HeldResponse;
 use crate::txn::commit::participant::{prepare, prepare_at_once, report_decision, resolve_outcome};
 use crate::txn::commit::{self, one_round, outcomes, try_roll_back};
 use crate::txn::locks::{freeze, migration_gate};
-use crate::txn::remote::{apply, point_insert};
 use crate::txn::remote::remote_read::{ReadMode, read, read_at_once};
+use crate::txn::remote::{apply, point_insert};
 use crate::txn::snapshots::{global_snapshot, past_snapshot};
 use crate::wait::{boxed, hold, respond_when_committed};
 

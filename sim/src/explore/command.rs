@@ -9,7 +9,7 @@ use basalt_core::runtime::probe::Canary;
 
 use super::{Bounds, Coverage, Run, Selection, explore};
 use crate::plan::Plan;
-use crate::scenario::Scenario;
+use crate::plan::scenario::Scenario;
 
 const FOR_DEVELOPERS: &str = "Options for testing Basalt itself";
 

@@ -2,8 +2,8 @@
 
 use crate::faults::FaultKind;
 use crate::faults::points::{CLIENT_REPLY, DISK, ELECTION, Point, RESTART, STATEMENT, Trigger};
+use crate::plan::scenario::{IN_DOUBT_MS, LEADER_WAIT_MS};
 use crate::plan::{Fault, Topology};
-use crate::scenario::{IN_DOUBT_MS, LEADER_WAIT_MS};
 
 /// The duration of a deviation that outlasts every timeout of the instances and of their links.
 const LONG_MS: u64 = LEADER_WAIT_MS + 700;

@@ -1,4 +1,4 @@
-//! The explorer, which repeats a [scenario](crate::scenario) with every deviation at every
+//! The explorer, which repeats a [scenario](crate::plan::scenario) with every deviation at every
 //! [point](crate::faults::points).
 //!
 //! A run is deterministic, so it reaches the same points as the run from which it is derived, up to

@@ -17,6 +17,7 @@ mod feed;
 mod follower_reads;
 mod limits;
 mod mistakes;
+mod scenario;
 mod topology;
 mod workloads;
 

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
 use crate::faults::points::Trigger;
+use crate::plan::scenario::Scenario;
 use crate::plan::{Fault, Limit, Plan, ServerTimeouts};
 use crate::run::prepare_thread;
-use crate::scenario::Scenario;
 use crate::workload::{ClientAction, Input};
 use crate::world::World;
 use protocol::Conversation;

@@ -18,8 +18,8 @@ use super::protocol::ends_request;
 use super::recording::Writer;
 use super::{Action, Gateway, Output, Setup};
 use crate::check::Check;
+use crate::plan::scenario::Scenario;
 use crate::run::catch_panic;
-use crate::scenario::Scenario;
 
 const DEFAULT_PORT: u16 = 4327;
 /// The simulated time between two looks at the sockets.

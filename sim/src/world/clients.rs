@@ -1,12 +1,12 @@
 //! Starts the clients of each phase, and connects them to the simulation.
 
+use super::sessions;
 use super::{SimEvent, World, operator};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
-use crate::scenario::sessions;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
     Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, jobs,

@@ -1,4 +1,4 @@
-//! Schedules the sessions of a [scenario](crate::scenario).
+//! Schedules the sessions of a [scenario](crate::plan::scenario).
 //!
 //! As in PostgreSQL's isolation tester, one session at a time takes steps, until it ends or waits.
 //! The first idle session then continues. A `step.hold` deviation preempts the current session at
@@ -17,13 +17,13 @@ use basalt_core::message::Body;
 use basalt_core::{Control, MoveSubject};
 
 use super::phases::Phase;
+use super::sessions::{self, Status};
 use super::{SimEvent, World};
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::faults::points::{CLIENT_REPLY, STATEMENT};
-use crate::scenario::sessions::{self, Status};
-use crate::scenario::{Action, Command, Step};
+use crate::plan::scenario::{Action, Command, Step};
 use crate::workload::Input;
 
 /// The time after which a step counts as waiting. It is far above the latency of a statement, and

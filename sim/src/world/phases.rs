@@ -22,6 +22,7 @@ use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::views::sim_view::has_bucket_without_sole_owner;
 
 use super::host::Host;
+use super::sessions;
 use super::{SAMPLE_NS, SimEvent, World};
 use crate::basalt::Basalt;
 use crate::check::{Check, Waiver, check_history};
@@ -32,7 +33,6 @@ use crate::node::{
     SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SUPERSEDED, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
-use crate::scenario::sessions;
 use crate::workload::operations::Role;
 use crate::workload::{
     Input, Op, Outcome, REGISTERS, RESPONSE_NS_MAX, Wait, final_reads, final_writes,

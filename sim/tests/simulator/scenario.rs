@@ -1,8 +1,8 @@
-//! Tests of [`basalt_sim::scenario`]. Those of the explorer are in `command.rs`, because it forks.
+//! Tests of [`basalt_sim::plan::scenario`]. Those of the explorer are in `command.rs`, because it forks.
 
 use basalt_sim::plan::Plan;
+use basalt_sim::plan::scenario::{Action, Scenario};
 use basalt_sim::run::run;
-use basalt_sim::scenario::{Action, Scenario};
 
 #[test]
 fn step_ends_with_the_line_that_ends_a_statement() {

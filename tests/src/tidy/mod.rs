@@ -210,6 +210,8 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "determinism",
             "replay",
             "sweep",
+            "explore",
+            "serve",
             "mutants",
             "interpose",
         ],

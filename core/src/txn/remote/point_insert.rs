@@ -29,20 +29,20 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{row_locked, transaction_lost};
 use basalt_types::RowWrite;
 
-use crate::txn::commit::coordinator::{DefinitionCheck, follow_votes};
-use crate::txn::commit::forget;
-use crate::txn::commit::forwarded_write::write_id;
-use crate::txn::commit::one_round::{self, Votes};
-use crate::txn::commit::participant::prepare_at_once;
+use super::apply::{is_row_available, lock_requests};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::client::call_leader_once;
 use crate::state::{InstanceHandle, State};
 use crate::transport::held_responses::HeldResponse;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::commit::coordinator::{DefinitionCheck, follow_votes};
+use crate::txn::commit::forget;
+use crate::txn::commit::forwarded_write::write_id;
+use crate::txn::commit::one_round::{self, Votes};
+use crate::txn::commit::participant::prepare_at_once;
 use crate::txn::message::{ApplyBatch, InsertShare, RowLocator};
 use crate::txn::open_transactions::stored_table;
-use super::apply::{is_row_available, lock_requests};
 use crate::wait;
 
 /// An insert that has been evaluated without reading a row.

@@ -14,25 +14,23 @@
 //! ```
 //!
 //! `docs/testing-applications.md` describes the format, and `docs/internals/testing.md` the parts
-//! that control the cluster. `parse` reads a file, and [`sessions`] has the clients that execute
-//! it. A scenario is part of an ordinary [`Plan`], whose faults are its deviations.
+//! that control the cluster. `parse` reads a file, and the world has the clients that execute it.
+//! A scenario is part of an ordinary [plan](super), whose faults are its deviations.
 
 mod parse;
-pub mod sessions;
 
-use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::feature::{Feature, Features};
-use crate::plan::{FORMAT, Fault, Limit, LimitOverrides, NodeTier, Plan, Topology};
+use crate::plan::{Fault, LimitOverrides, NodeTier, Topology};
 
 /// The shortened leader wait timeout of a scenario's instances. `IN_DOUBT_MS` is another timeout.
 pub const LEADER_WAIT_MS: u64 = 1_300;
 pub const IN_DOUBT_MS: u64 = 200;
 /// The time over which a workload that accompanies a scenario spreads its requests.
-const WORKLOAD_MS: u64 = 500;
+pub const WORKLOAD_MS: u64 = 500;
 /// The time within which a scenario must end, including the cluster's recovery.
-const DEADLINE_MS: u64 = 180_000;
+pub const DEADLINE_MS: u64 = 180_000;
 
 /// The contents of a scenario file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,33 +161,5 @@ impl Scenario {
             topology.latency_us = vec![vec![100; 3]; 3];
         }
         topology
-    }
-
-    /// Returns the plan that runs the scenario without further deviations. `seed` selects the
-    /// jitter of latencies and timers.
-    pub fn plan(&self, seed: u64) -> Plan {
-        let mut limits = LimitOverrides::from([
-            (Limit::JoinRetryMs, 50),
-            (Limit::ReportMs, 100),
-            (Limit::WalSegmentBytes, 256 << 10),
-            (Limit::Buckets, 4 * u64::from(self.replica_sets)),
-            (Limit::LeaderWaitMs, LEADER_WAIT_MS),
-            (Limit::InDoubtMs, IN_DOUBT_MS),
-        ]);
-        limits.extend(&self.limits);
-        let mut plan = Plan {
-            format: FORMAT,
-            seed,
-            features: self.features.clone(),
-            chaos_ms: WORKLOAD_MS,
-            heal_ms: DEADLINE_MS,
-            topology: self.topology(),
-            limits,
-            faults: self.faults.clone(),
-            scenario: Some(self.clone()),
-            ..Plan::default()
-        };
-        crate::generator::add_workloads(&mut plan, &Rng::from_u64(seed));
-        plan
     }
 }

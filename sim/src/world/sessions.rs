@@ -15,9 +15,9 @@ use basalt_core::types::quote_literal;
 use basalt_sqlgen::program::{Reply, SqlError};
 use bytes::BytesMut;
 
-use super::{Action, Scenario, Script, Step};
 use crate::feature::Feature;
 use crate::plan::Plan;
+use crate::plan::scenario::{Action, Scenario, Script, Step};
 use crate::workload::multi_statement::AMBIGUOUS_SQLSTATES;
 use crate::workload::{Client, Problem, SECOND_NS, Session, TIMED_OUT, wire};
 

@@ -7,6 +7,8 @@
 //! unsynced writes, come from separate streams named after their component. Removing one fault
 //! therefore does not shift the other choices.
 
+pub mod scenario;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,10 +20,10 @@ use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::concurrent::Workload;
 use serde::{Deserialize, Serialize};
 
+use self::scenario::Scenario;
 use crate::faults::FaultKind;
 use crate::faults::points::Trigger;
 use crate::feature::{Feature, Features};
-use crate::scenario::Scenario;
 use crate::workload::program::SqlPlan;
 use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
