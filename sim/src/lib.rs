@@ -13,7 +13,8 @@
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a
 //!    failure.
 //!
-//! [`explore`] needs no generator: it repeats a [`scenario`] with every deviation at every step.
+//! [`explore`] needs no generator: it repeats a [scenario](plan::scenario) with every deviation at
+//! every step.
 //! [`serve`] lets real clients use a simulated cluster.
 //! [`comparison`] runs generated SQL without faults, and compares the replies with PostgreSQL's.
 //! [`scale`] runs one fixed scenario on thousands of instances, on the much lighter scripted host.

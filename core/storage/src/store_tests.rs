@@ -393,7 +393,7 @@ impl StoreAndModel {
         }
     }
 
-    fn model_as_of(versions: &ModelVersions, at: AsOf) -> Option<&Bytes> {
+    fn model_as_of(versions: &ModelVersions, at: AsOf) -> Option<&basalt_types::RowBytes> {
         let seen = versions.iter().find(|(ts, index, _)| *ts <= at.ts && *index <= at.log_index);
         seen.and_then(|(_, _, row)| row.as_ref())
     }
