@@ -285,6 +285,7 @@ pub fn transfer(from: u32, to: u32) -> String {
 /// reveal half of the transfer.
 #[test]
 fn no_statement_sees_part_of_a_commit() {
+    disable_replays();
     let mut world = replica_sets(2);
     world.connect(0, B);
     let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };

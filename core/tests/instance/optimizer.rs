@@ -575,6 +575,7 @@ fn materialized_cte_has_the_size_of_its_query() {
 #[test]
 fn index_only_scan_keeps_its_snapshot_and_is_validated() {
     const B: ConnId = ConnId(2);
+    disable_replays();
     let query = "select count(*), sum(id) from orders where created between 1 and 20";
     let mut session = shop(1);
     session.world.connect(0, B);

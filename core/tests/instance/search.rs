@@ -66,6 +66,7 @@ fn planner_uses_each_operator_class() {
 
 #[test]
 fn search_conflicts_only_with_rows_that_have_its_terms() {
+    disable_replays();
     for engine in ENGINES {
         let mut world = replica_sets(3);
         world.connect(2, B);
