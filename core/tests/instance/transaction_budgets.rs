@@ -162,7 +162,7 @@ fn sharded_transactions_stay_within_their_budgets() {
     let budgets: [(&str, Workload, [f64; 3]); 6] = [
         ("sharded TPC-B", tpcb, [12.0, 4.8, 4.5]),
         ("sharded TPC-B as a function", tpcb_function, [5.0, 1.2, 4.5]),
-        ("sharded sign-up", sign_up, [11.0, 4.0, 3.5]),
+        ("sharded sign-up", sign_up, [6.0, 1.8, 4.5]),
         ("sharded sign-up in a block", sign_up_in_a_block, [13.5, 5.2, 3.5]),
         ("sharded index read", index_read, [4.5, 1.3, 0.1]),
         ("sharded ten reads", ten_reads, [17.0, 7.5, 0.1]),
