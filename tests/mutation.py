@@ -48,7 +48,8 @@ fn is_mutated(number: usize) -> bool {
         let list = std::env::var("BASALT_MUTATIONS").unwrap_or_default();
         list.split(',').filter_map(|number| number.parse().ok()).collect()
     });
-    if !REACHED[number].swap(true, Relaxed) && std::env::var_os("BASALT_QUIET_MUTATIONS").is_none() {
+    let is_first = !REACHED[number].swap(true, Relaxed);
+    if is_first && std::env::var_os("BASALT_QUIET_MUTATIONS").is_none() {
         eprintln!("reached mutation {number}");
     }
     ENABLED.contains(&number)
