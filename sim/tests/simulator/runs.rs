@@ -52,7 +52,7 @@ fn the_database_passes() {
                 .push(basalt_sim::failure_report::describe(plan, verdict, nowhere));
         }
     };
-    let summary = basalt_sim::sweep::sweep(0..24, &make, 2, Some(&child_command), &on_result);
+    let summary = basalt_sim::sweep::sweep(0..32, &make, 2, Some(&child_command), &on_result);
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.acknowledged > 5_000, "{}", summary.last_line());
