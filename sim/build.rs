@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 /// The enums that name requests, as in `faults::points`: the prefix of the names, the enum and its
 /// file in `core`.
 const REQUEST_ENUMS: [(&str, &str, &str); 11] = [
-    ("", "RequestKind", "src/message/request.rs"),
-    ("Shard.", "ShardRequest", "src/txn/message.rs"),
-    ("Shard.Draft.", "DraftRequest", "src/ddl/message.rs"),
-    ("Shard.Feed.", "FeedRequest", "src/feed/message.rs"),
-    ("Follower.", "FollowerRequest", "src/follower/message.rs"),
-    ("Mirror.", "MirrorRequest", "src/follower/message.rs"),
-    ("Advisory.", "AdvisoryRequest", "src/advisory/message.rs"),
+    ("", "RequestKind", "src/foundations/message/request.rs"),
+    ("Shard.", "ShardRequest", "src/transactions/txn/message.rs"),
+    ("Shard.Draft.", "DraftRequest", "src/statements/ddl/message.rs"),
+    ("Shard.Feed.", "FeedRequest", "src/topology/feed/message.rs"),
+    ("Follower.", "FollowerRequest", "src/statements/follower/message.rs"),
+    ("Mirror.", "MirrorRequest", "src/statements/follower/message.rs"),
+    ("Advisory.", "AdvisoryRequest", "src/transactions/advisory/message.rs"),
     ("Plugin.", "PluginRequest", "plugin-runtime/src/message.rs"),
-    ("Stream.", "StreamRequest", "src/message/stream.rs"),
-    ("Cold.", "ColdRequest", "src/cold/message.rs"),
-    ("Verify.", "VerifyRequest", "src/verify/message.rs"),
+    ("Stream.", "StreamRequest", "src/foundations/message/stream.rs"),
+    ("Cold.", "ColdRequest", "src/persistence/cold/message.rs"),
+    ("Verify.", "VerifyRequest", "src/statements/verify/message.rs"),
 ];
 
 fn main() {

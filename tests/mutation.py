@@ -21,10 +21,12 @@ from pathlib import Path
 
 MANIFEST = Path("target/mutations.json")
 SOURCES = [
-    *(f"core/src/{name}" for name in ("advisory", "cold", "ddl", "feed", "follower")),
-    *(f"core/src/{name}" for name in ("backup_service", "call", "engine", "publisher")),
-    *(f"core/src/{name}" for name in ("state", "dispatch", "replicas")),
-    *(f"core/src/{name}" for name in ("query", "rebalance", "replication", "txn")),
+    *(f"core/src/statements/{name}" for name in ("backup_service", "ddl", "engine", "follower")),
+    *(f"core/src/topology/{name}" for name in ("feed", "publisher", "rebalance")),
+    *(f"core/src/transactions/{name}" for name in ("advisory", "txn")),
+    *(f"core/src/context/{name}" for name in ("state", "replicas")),
+    *(f"core/src/{name}" for name in ("entry/dispatch", "persistence", "statements/query")),
+    "core/src/user_code/call",
     *(f"core/{name}/src" for name in ("shard", "exec", "routine", "subscriber")),
     *(f"core/{name}/src" for name in ("storage", "lsm", "consensus")),
     "core/planner/src/optimizer",

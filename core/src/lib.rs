@@ -9,19 +9,19 @@
 //!
 //! # Layers
 //!
-//! A module uses only those that follow it in this table.
+//! Each folder is a layer, and uses only those that follow it in this table.
 //!
-//! | layer | modules | contents |
-//! |---|---|---|
-//! | entry points | `internals`, [`offline`], [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status, client connections and stopped data directories |
-//! | user code | `migrations`, `expiry`, `call` | the migrations of old formats, the deletion of expired rows, and the statements that enter routines, plugins and subscriptions, which are crates |
-//! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `remote`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, statements on other instances, and planning, routing and execution |
-//! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
-//! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
-//! | persistence | `replication`, `cold` | Raft snapshots, log compaction and tables on disk |
-//! | services | `notify`, `memory`, `readiness`, `rpc`, [`security`], `catalog_lease`, `disk_space`, `outbound`, `fiber`, `wait` | notifications, admission control, catalog freshness, requests, logins and waiting |
-//! | state | `state`, `transport`, `read_only`, `replicas`, `env` | the data of every subsystem, links to peers, the Raft replicas, and time, randomness and effects |
-//! | foundations | `metrics`, [`message`], `cluster_clock`, `housekeeping`, `identity`, `atomic_file`, `term_scoped`, `scheduler`, `deadline`, `timers`, `phase`, [`config`], `errors` | the messages between instances, and types that depend on no state |
+//! | folder | contents |
+//! |---|---|
+//! | `entry` | events, the end of a turn, requests from peers, client connections and status |
+//! | `user_code` | routines, plugins, subscriptions, row expiry and migrations |
+//! | `statements` | planning, routing and execution, catalog changes and backups |
+//! | `topology` | membership, the governor's steps, bucket migration and the change feed |
+//! | `transactions` | commits, locks, snapshots, session activity and table statistics |
+//! | `persistence` | Raft snapshots, log compaction and tables on disk |
+//! | `services` | waiting, requests, logins, admission control and notifications |
+//! | `context` | the state of every subsystem, the Raft replicas, and links to peers |
+//! | `foundations` | the messages between instances, and types that depend on no state |
 //!
 //! # Invariants
 //!
@@ -40,69 +40,17 @@
 //! This crate must not know which host is running it, and shares no memory with other instances,
 //! even in the same process.
 
-mod advisory;
-mod analyze;
-mod atomic_file;
-mod background;
-mod backup_service;
-mod call;
-mod catalog_lease;
-mod clients;
-mod cluster_clock;
-mod cold;
-pub mod config;
-mod cron;
-mod ddl;
-mod deadline;
-mod diagnostics;
-mod disk_space;
-mod dispatch;
-mod engine;
-mod env;
-mod errors;
-mod expiry;
-mod feed;
-mod fiber;
-mod follower;
-mod governor;
-mod housekeeping;
-mod identity;
-mod inspect;
-mod instance;
+mod context;
+mod entry;
+mod foundations;
 #[cfg(feature = "testing")]
 pub mod internals;
-mod membership;
-mod memory;
-pub mod message;
-mod metrics;
-mod migrations;
-mod monitor;
-mod notify;
-pub mod offline;
-mod outbound;
-mod phase;
-mod publisher;
-mod query;
-mod quorum_loss;
-mod read_only;
-mod readiness;
-mod rebalance;
-mod remote;
-pub mod replay;
-mod replicas;
-mod replication;
-mod rpc;
-mod scheduler;
-pub mod security;
-mod state;
-mod term_scoped;
-mod timers;
-mod transport;
-mod turn;
-mod txn;
-mod verify;
-pub mod views;
-mod wait;
+mod persistence;
+mod services;
+mod statements;
+mod topology;
+mod transactions;
+mod user_code;
 
 pub use basalt_backup as backup;
 pub use basalt_base as base;
@@ -123,12 +71,15 @@ pub use basalt_storage as storage;
 pub use basalt_sysviews as sysviews;
 pub use basalt_types as types;
 
-pub use crate::backup_service::stream::Message as StreamMessage;
-pub use crate::clients::assignment::ProcessClients;
-pub use crate::membership::message::{Control, DiagnosisScope, MoveSubject};
-pub use crate::message::Msg;
-pub use config::{ColdLimits, Config, Limits, Times};
-pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
-pub use instance::Instance;
-pub use membership::memory_file::FILE as MEMORY_FILE;
-pub use membership::shutdown_file::FILE as SHUTDOWN_FILE;
+pub use crate::entry::clients::assignment::ProcessClients;
+pub use crate::entry::instance::Instance;
+pub use crate::entry::{offline, replay, views};
+pub use crate::foundations::config::{ColdLimits, Config, Limits, Times};
+pub use crate::foundations::identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
+pub use crate::foundations::message::Msg;
+pub use crate::foundations::{config, message};
+pub use crate::services::security;
+pub use crate::statements::backup_service::stream::Message as StreamMessage;
+pub use crate::topology::membership::memory_file::FILE as MEMORY_FILE;
+pub use crate::topology::membership::message::{Control, DiagnosisScope, MoveSubject};
+pub use crate::topology::membership::shutdown_file::FILE as SHUTDOWN_FILE;

@@ -82,11 +82,11 @@ impl<W: fmt::Write> fmt::Write for EscapingWriter<W> {
 const INFRASTRUCTURE_TARGETS: [&str; 8] = [
     "basalt::",
     "basalt_consensus::",
-    "basalt_core::env",
-    "basalt_core::governor::",
-    "basalt_core::instance",
-    "basalt_core::membership::",
-    "basalt_core::transport::",
+    "basalt_core::context::env",
+    "basalt_core::topology::governor::",
+    "basalt_core::entry::instance",
+    "basalt_core::topology::membership::",
+    "basalt_core::context::transport::",
     "basalt_net::",
 ];
 /// The text fields that are kept in the events of all other modules.
@@ -186,7 +186,7 @@ mod tests {
     fn recent_log_omits_errors_that_can_quote_rows_and_the_messages_of_plugins() {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLog), || {
             tracing::warn!(target: "basalt_subscriber::supervisor", error = "private", rows = 3, "failed");
-            tracing::warn!(target: "basalt_core::expiry::task", sqlstate = "23503", "skipped");
+            tracing::warn!(target: "basalt_core::user_code::expiry::task", sqlstate = "23503", "skipped");
             tracing::warn!(target: "plugin", "private");
             tracing::error!(target: "basalt::reload", "private");
             tracing::warn!(target: "basalt_plugin_runtime::invoke", "private");

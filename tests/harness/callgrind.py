@@ -20,7 +20,7 @@ def under_callgrind(binary, directory, ignored=()):
     # count as often as the run is slow. The second pattern matches the task of automatic ANALYZE,
     # which is polled through a pointer and therefore never inlined.
     options += " --toggle-collect=_rjem_mallctl"
-    options += " --toggle-collect=basalt_core::analyze::refresh::advance::*"
+    options += " --toggle-collect=basalt_core::transactions::analyze::refresh::advance::*"
     options += "".join(f" --toggle-collect={pattern}" for pattern in ignored)
     options += " --collect-atstart=yes --dump-instr=yes --dump-line=no --compress-pos=no"
     # Several instances would otherwise move their threads to other cores.

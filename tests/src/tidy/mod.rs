@@ -34,6 +34,20 @@ struct LayeredCrate {
 
 const INSTANCE_SOURCES: &str = "core/src";
 
+/// The folders that group the instance's modules by layer, lowest first. The rules apply to the
+/// modules inside them.
+const INSTANCE_FOLDERS: [&str; 9] = [
+    "foundations",
+    "context",
+    "services",
+    "persistence",
+    "transactions",
+    "topology",
+    "statements",
+    "user_code",
+    "entry",
+];
+
 const LAYERED_CRATES: [LayeredCrate; 5] = [
     LayeredCrate {
         sources: INSTANCE_SOURCES,
@@ -401,6 +415,9 @@ fn module_of(name: &str) -> Vec<String> {
 /// Returns the path under which `path` counts for layers and cycles. In the instance crate, the
 /// data and the messages of a subsystem count as parts of the low layers `state` and `message`.
 fn layered_path(mut path: Vec<String>, is_instance: bool) -> Vec<String> {
+    if is_instance && path.first().is_some_and(|first| INSTANCE_FOLDERS.contains(&&**first)) {
+        path.remove(0);
+    }
     let is_low = |name: &String| name == "state" || name == "message";
     // The transport is itself below the state.
     if is_instance && path.get(1).is_some_and(is_low) && path[0] != "transport" {
@@ -527,7 +544,9 @@ mod tests {
     fn layers_match_the_top_level_modules() {
         for layered in &LAYERED_CRATES {
             let files = read_sources(layered.sources);
-            let modules = files.keys().filter_map(|name| module_of(name).into_iter().next());
+            let is_instance = layered.sources == INSTANCE_SOURCES;
+            let paths = files.keys().map(|name| layered_path(module_of(name), is_instance));
+            let modules = paths.filter_map(|path| path.into_iter().next());
             let mut found: Vec<String> = modules.filter(|module| module != "tests").collect();
             found.sort_unstable();
             found.dedup();
@@ -535,6 +554,18 @@ mod tests {
             expected.sort_unstable();
             assert_eq!(found, expected, "{}", layered.sources);
         }
+    }
+
+    #[test]
+    fn folders_of_the_instance_follow_the_layers() {
+        let files = read_sources(INSTANCE_SOURCES);
+        let paths: Vec<_> = files.keys().map(|name| module_of(name)).collect();
+        let folder_of = |module: &&str| {
+            paths.iter().find(|path| path.get(1).is_some_and(|name| name == module)).map(|p| &p[0])
+        };
+        let mut folders: Vec<_> = LAYERED_CRATES[0].layers.iter().filter_map(folder_of).collect();
+        folders.dedup();
+        assert_eq!(folders, INSTANCE_FOLDERS);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub fn violations(sources: &BTreeMap<String, String>, layers: &[&str]) -> Vec<St
         files.push(File { name, text, accesses });
     }
     let mut found = upward_calls(&files, layers, "State", &STATE_RECEIVERS);
-    for (part, ty) in fields(&sources["state/mod.rs"], "State", "pub") {
+    for (part, ty) in fields(&sources["context/state/mod.rs"], "State", "pub") {
         found.extend(upward_calls(&files, layers, ty, &[part]));
     }
     found
@@ -119,7 +119,7 @@ mod tests {
     /// Returns the violations in a small crate whose file `name` has `text`.
     fn found(name: &str, text: &str) -> Vec<String> {
         let files = [
-            ("state/mod.rs", "pub struct State {\n    pub cold: Cold,\n}"),
+            ("context/state/mod.rs", "pub struct State {\n    pub cold: Cold,\n}"),
             ("query/mod.rs", "impl State { fn plan(&self) {} }\nimpl Cold { fn scan(&self) {} }"),
             (name, text),
         ];

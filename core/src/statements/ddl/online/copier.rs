@@ -1,0 +1,342 @@
+//! Fills the copies of an online change, and keeps them up with the writes to their tables.
+//!
+//! Between two rounds, the copies and the *duplicates* together hold exactly the rows that are
+//! derived from the scanned part of each replica set's [snapshot](basalt_shard::table_capture). A
+//! round moves all snapshots forward. For each changed row, it removes what the old version has
+//! contributed, and adds what the new one does.
+//!
+//! A row whose key is taken is kept as a duplicate, and is no error yet. Replica sets take their
+//! snapshots at different times, and changes arrive in key order, so the row that has given up the
+//! key may still follow. The duplicates that remain while writers are locked out are real.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use basalt_base::{GroupId, SqlError, SqlResult};
+use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
+use basalt_shard::TURN_ROWS;
+use basalt_types::write_block::BlockBuilder;
+
+use super::participants::Participants;
+use super::source::source_groups;
+use super::table_copy::{TableCopy, UnstoredRows};
+use crate::services::wait;
+use crate::statements::ddl::filler::Filler;
+use crate::statements::ddl::message::{DraftRequest, OnlineReport, RowPosition, SourceRequest};
+
+/// The number of duplicate keys after a round above which the change fails at once. Only a
+/// transaction that exchanges that many keys between replica sets could have caused them.
+const DUPLICATE_KEYS_MAX: usize = 10_000;
+/// The number of changed keys in a round below which the next round is short enough for writers to
+/// wait for it.
+const SHORT_ROUND_KEYS: u64 = 200;
+/// The number of pages after which a scan that buffers no rows catches up.
+const PAGES_PER_ROUND: u64 = 256;
+
+/// The share of a table that one replica set has.
+struct Source {
+    /// The position of the table in [`Copier::copies`].
+    copy: usize,
+    group: GroupId,
+    /// The last row that the scan has passed, or `None` once it is complete.
+    scanned_until: Option<RowPosition>,
+}
+
+/// The state of an online change on the instance of its session.
+pub struct Copier<'a> {
+    pub participants: Participants<'a>,
+    copies: Vec<TableCopy>,
+    /// The sources whose scans have begun.
+    sources: Vec<Source>,
+    filler: Filler<'a>,
+    duplicates: UnstoredRows,
+    progress: Rc<Cell<RewriteProgress>>,
+}
+
+impl<'a> Copier<'a> {
+    /// Starts reporting the progress of `copies`, whose tables have about `rows_total` rows.
+    pub fn new(
+        participants: Participants<'a>,
+        copies: Vec<TableCopy>,
+        rows_total: u64,
+    ) -> Copier<'a> {
+        let Participants { owners, call, .. } = participants;
+        let started = owners.instance.borrow().env.now.wall.since_2000();
+        let progress = owners.instance.borrow_mut().monitor.begin_rewrite(RewriteProgress {
+            pid: call.context.values.backend_pid,
+            database: call.context.database,
+            table: copies.first().expect("an online change copies a table").old.id,
+            phase: RewritePhase::Copying,
+            started,
+            rows_total,
+            rows_copied: 0,
+            rows_changed: 0,
+        });
+        let (filler, duplicates) = (Filler::new(owners), UnstoredRows::default());
+        Copier { participants, copies, sources: Vec::new(), filler, duplicates, progress }
+    }
+
+    fn report(&self, update: impl FnOnce(&mut RewriteProgress)) {
+        let mut progress = self.progress.get();
+        update(&mut progress);
+        self.progress.set(progress);
+    }
+
+    pub fn set_phase(&self, phase: RewritePhase) {
+        self.report(|progress| progress.phase = phase);
+    }
+
+    /// Creates the copies, scans all tables into them, and scans their local keys.
+    pub async fn copy_rows(&mut self) -> SqlResult<()> {
+        self.participants.install().await?;
+        for copy in 0..self.copies.len() {
+            let table = self.copies[copy].old.clone();
+            // A partitioned table has no rows of its own.
+            if table.is_partitioned() {
+                continue;
+            }
+            self.report(|progress| progress.table = table.id);
+            for group in source_groups(self.participants.owners, &table) {
+                self.participants.advance(&[(group, table.id)]).await?;
+                self.sources.push(Source { copy, group, scanned_until: None });
+                if self.copies[copy].needs_scan() {
+                    self.scan_last_source().await?;
+                }
+            }
+        }
+        self.flush().await?;
+        for copy in 0..self.copies.len() {
+            for key in 0..self.copies[copy].local_keys.len() {
+                self.scan_key(copy, key).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Scans the source that was added last. Its last rows stay buffered.
+    async fn scan_last_source(&mut self) -> SqlResult<()> {
+        let Participants { owners, call, .. } = self.participants;
+        let source = self.sources.len() - 1;
+        let Source { copy, group, .. } = self.sources[source];
+        let (table, time) = (self.copies[copy].old.id, self.progress.get().started);
+        let (mut after, mut pages) = (None, 0_u64);
+        loop {
+            let page = self.participants.read(group, SourceRequest::Rows { table, after }).await?;
+            let blocks = self.copies[copy].derive(owners, call, time, &page.rows).await?;
+            self.copies[copy].count_scanned(&blocks);
+            for block in &blocks {
+                self.filler.push(block);
+            }
+            self.report(|progress| progress.rows_copied += page.rows.len() as u64);
+            self.sources[source].scanned_until.clone_from(&page.next);
+            pages += 1;
+            // A snapshot that lasted for the whole scan would retain too many row versions.
+            if self.filler.is_full()
+                || blocks.is_empty() && pages.is_multiple_of(PAGES_PER_ROUND)
+                || basalt_runtime::buggify!("schema: an online change catches up during its scan")
+            {
+                self.flush().await?;
+                self.catch_up().await?;
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Scans the local key at position `key` of the table at position `copy`.
+    async fn scan_key(&mut self, copy: usize, key: usize) -> SqlResult<()> {
+        let (table, mut pages) = (self.copies[copy].new.clone(), 0_u64);
+        let shows_progress = key == 0 && !self.copies[copy].needs_scan();
+        for group in source_groups(self.participants.owners, &table) {
+            let mut after = None;
+            loop {
+                let checked = &mut self.copies[copy].local_keys[key];
+                let rows;
+                (rows, after) =
+                    checked.scan_page(&mut self.participants, &table, (group, after)).await?;
+                pages += 1;
+                if checked.suspect_count() > DUPLICATE_KEYS_MAX
+                    || pages.is_multiple_of(PAGES_PER_ROUND)
+                {
+                    self.catch_up().await?;
+                }
+                if shows_progress {
+                    self.report(|progress| progress.rows_copied += rows);
+                }
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the buffered writes, which must be either all deletes or all rows.
+    async fn flush(&mut self) -> SqlResult<()> {
+        let instance = self.participants.owners.instance;
+        while let Some(block) = self.filler.next_block().await {
+            self.participants.patch(&block).await?;
+            for block in std::mem::take(&mut self.participants.duplicates) {
+                basalt_runtime::sometimes!("schema: an online change holds a duplicate key");
+                wait::yield_if_slice_spent(instance).await;
+                instance.borrow().env.charge_rows(block.len());
+                self.duplicates.add(&block);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores `rows`, or keeps them as duplicates.
+    async fn store(&mut self, mut rows: UnstoredRows) -> SqlResult<()> {
+        while let Some(block) = rows.take_block(TURN_ROWS) {
+            for copy in &mut self.copies {
+                copy.check_stored_rows(&block)?;
+            }
+            self.filler.push(&block);
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Runs rounds until they are short, or until they no longer get shorter.
+    pub async fn converge(&mut self) -> SqlResult<()> {
+        self.set_phase(RewritePhase::CatchingUp);
+        let mut previous = u64::MAX;
+        loop {
+            let changed = self.catch_up().await?;
+            if changed < SHORT_ROUND_KEYS || changed >= previous {
+                return Ok(());
+            }
+            previous = changed;
+        }
+    }
+
+    /// Runs one round while writers continue, and returns the number of changed keys.
+    pub async fn catch_up(&mut self) -> SqlResult<u64> {
+        self.refresh_transaction().await?;
+        let changed = self.run_round().await?;
+        let local_keys = self.copies.iter().flat_map(|copy| &copy.local_keys);
+        let suspects: usize = local_keys.map(|key| key.suspect_count()).sum();
+        if self.duplicates.key_count() + suspects > DUPLICATE_KEYS_MAX {
+            self.check_no_duplicates()?;
+        }
+        Ok(changed)
+    }
+
+    /// Begins a new attempt on all replica sets of the change. That frees the row versions that the
+    /// transaction's own snapshots retain, and releases the locks of an attempt that has failed.
+    pub async fn refresh_transaction(&mut self) -> SqlResult<()> {
+        let owners = self.participants.owners;
+        let transaction = owners.transaction;
+        let groups = owners.with_draft(|draft, _| Vec::from_iter(draft.groups.clone()))?;
+        transaction.next_attempt();
+        let request = |group| DraftRequest::Refresh { transaction: transaction.progress(group) };
+        let refreshed = owners.round(&groups, request).await;
+        self.participants.survive(refreshed).await.map(drop)
+    }
+
+    /// Runs the last round, after writers have been locked out. Returns `false` if a failover has
+    /// let them in again.
+    ///
+    /// # Errors
+    /// `23505` if two rows have the same key.
+    pub async fn finish(&mut self) -> SqlResult<bool> {
+        self.run_round().await?;
+        if self.participants.locked_after.is_none() {
+            return Ok(false);
+        }
+        self.check_no_duplicates().map(|()| true)
+    }
+
+    pub fn into_copies(self) -> Vec<TableCopy> {
+        self.copies
+    }
+
+    /// Moves all snapshots forward and applies the changes. The buffer must be empty. Returns the
+    /// number of changed keys.
+    async fn run_round(&mut self) -> SqlResult<u64> {
+        self.participants.call.interrupt.check()?;
+        let capture = |source: &Source| (source.group, self.copies[source.copy].old.id);
+        let captures = Vec::from_iter(self.sources.iter().map(capture));
+        let mut changed = 0;
+        for (source, keys) in self.participants.advance(&captures).await?.into_iter().enumerate() {
+            if keys > 0 {
+                self.apply_changes(source).await?;
+            }
+            changed += keys;
+        }
+        if changed > 0 {
+            let duplicates = std::mem::take(&mut self.duplicates);
+            self.store(duplicates).await?;
+        }
+        for copy in &mut self.copies {
+            for key in &mut copy.local_keys {
+                key.probe(&mut self.participants, &copy.new).await?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Applies the changes of the current round to the scanned rows of the source at `position`.
+    async fn apply_changes(&mut self, position: usize) -> SqlResult<()> {
+        basalt_runtime::sometimes!("schema: an online change catches up with a write");
+        let Source { copy, group, ref scanned_until, .. } = self.sources[position];
+        let (table, until) = (self.copies[copy].old.id, scanned_until.clone());
+        let mut after = None;
+        loop {
+            let request = SourceRequest::Changes { table, after, until: until.clone() };
+            let page = self.participants.read(group, request).await?;
+            self.replace_rows(copy, &page).await?;
+            let rows = page.rows.len().max(page.old_rows.len());
+            self.report(|progress| progress.rows_changed += rows as u64);
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Replaces what the old rows of `page` have contributed to the copies of the table at position
+    /// `copy` with what its current rows do.
+    async fn replace_rows(&mut self, copy: usize, page: &OnlineReport) -> SqlResult<()> {
+        let Participants { owners, call, .. } = self.participants;
+        let (table, time) = (&mut self.copies[copy], self.progress.get().started);
+        let mut added = UnstoredRows::default();
+        for block in table.derive(owners, call, time, &page.rows).await? {
+            added.add(&block);
+        }
+        table.check_changed_rows(&page.rows)?;
+        for block in table.derive(owners, call, time, &page.old_rows).await? {
+            let mut deletes = BlockBuilder::default();
+            for write in block.iter() {
+                // Most updates leave the entries of index tables as they are.
+                if !added.remove(table, &write) && !self.duplicates.remove(table, &write) {
+                    deletes.push(write.table, write.bucket, write.key, None);
+                }
+            }
+            self.filler.push(&deletes.finish());
+        }
+        self.flush().await?;
+        self.store(added).await
+    }
+
+    /// Fails with `23505` if there is a duplicate.
+    fn check_no_duplicates(&self) -> SqlResult<()> {
+        let Some((storage, row)) = self.duplicates.first() else {
+            for copy in &self.copies {
+                for key in &copy.local_keys {
+                    key.violation(&copy.new)?.map_or(Ok(()), Err)?;
+                }
+            }
+            return Ok(());
+        };
+        for copy in &self.copies {
+            if let Some(error) = copy.duplicate_error(storage, row)? {
+                return Err(error);
+            }
+        }
+        Err(SqlError::internal("a duplicate key belongs to no table"))
+    }
+}
