@@ -229,6 +229,41 @@ fn query_returns_to_the_mirror_once_its_blocks_no_longer_write() {
 }
 
 #[test]
+fn insert_that_finds_its_row_is_a_read() {
+    let mut world = with_mirror();
+    let function = "create function twice(n int) returns int language plpgsql immutable \
+        as 'begin return 2 * n; end'";
+    LEADER.expect(&mut world, function, "CREATE FUNCTION");
+    for (id, returning) in [(21, ""), (22, "returning twice(id)")] {
+        let insert = format!("insert into author values ({id}) on conflict do nothing {returning}");
+        let block = format!("begin; {POINT}; {insert}; {JOIN}; commit");
+        READER.expect(&mut world, &insert, "INSERT 0 1");
+        READER.repeat(&mut world, &[&block], Duration::from_millis(300));
+        let before = metrics(&world, READER.at);
+        READER.expect(&mut world, &block, "INSERT 0 0");
+        let after = metrics(&world, READER.at);
+        assert_eq!(after.mirror_reads - before.mirror_reads, 3, "{block}");
+        assert_eq!(after.mirror_handovers, before.mirror_handovers);
+
+        // As on the leader, it waits for a transaction that is deleting the row.
+        let delete = format!("delete from author where id = {id}");
+        LEADER.expect(&mut world, &format!("begin; {delete}"), "DELETE 1");
+        world.query(READER.at, READER.conn, &insert);
+        world.run(Duration::from_millis(300));
+        LEADER.expect(&mut world, "commit", "COMMIT");
+        READER.receive(&mut world, "INSERT 0 1");
+
+        // The row that it has found is validated like any other read.
+        READER.expect(&mut world, &insert, "INSERT 0 0");
+        READER.expect_mirrored(&mut world, &format!("begin; {insert}"), "INSERT 0 0");
+        LEADER.expect(&mut world, &delete, "DELETE 1");
+        READER.expect(&mut world, "update post set title = 'x' where id = 1", "40001");
+        READER.expect(&mut world, &format!("rollback; {insert}"), "INSERT 0 1");
+        LEADER.expect(&mut world, &delete, "DELETE 1");
+    }
+}
+
+#[test]
 fn mirror_gives_up_its_memory_without_failing_a_transaction_or_a_cursor() {
     let mut world = with_mirror();
     READER.expect_mirrored(&mut world, &format!("begin; {POINT}"), "SELECT 1");

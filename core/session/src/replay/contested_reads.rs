@@ -98,7 +98,10 @@ impl ContestedReads {
                     self.queries.remove(&prepared.query_id);
                 }
             }
-            written_later = written_later | TableFilter::of(&relations.writes);
+            // Some applications make sure in every transaction that a row exists.
+            if !step.is_empty_insert {
+                written_later = written_later | TableFilter::of(&relations.writes);
+            }
         }
     }
 

@@ -126,6 +126,8 @@ pub(super) struct Step {
     pub answer: u128,
     /// The position of the rows and notices in the output, if different ones could replace them.
     pub reply: Option<Range<u64>>,
+    /// Whether the statement is an `INSERT` that has written no row.
+    pub is_empty_insert: bool,
 }
 
 /// The sizes of a journal before a statement.
@@ -338,7 +340,11 @@ impl Journal {
         transaction.draws.borrow_mut().drawn.clear();
         let (formats, time) = (ColumnFormats::default(), self.time);
         let (prepared, params, draws) = (prepared.clone(), 0..0, 0..0);
-        self.push(Step { prepared, params, draws, formats, time, answer: 0, reply: None }, 0);
+        let (answer, reply, is_empty_insert) = (0, None, false);
+        self.push(
+            Step { prepared, params, draws, formats, time, answer, reply, is_empty_insert },
+            0,
+        );
     }
 
     /// Adds `step`, whose parameters and draws take `bytes`.
@@ -455,6 +461,10 @@ pub(crate) fn record_execution(
         journal.revisable_from.get_or_insert(reply.start);
     }
     let (params, draws) = (first_param..journal.params.len(), first_draw..journal.draws.len());
+    let is_empty_insert = matches!(result, Ok(Tag { rows: Some(0), .. }))
+        && matches!(prepared.plan, Plan::Insert(_))
+        && !prepared.has_modifying_cte();
     let (prepared, time) = (prepared.clone(), journal.time);
-    journal.push(Step { prepared, params, draws, formats, time, answer, reply }, bytes);
+    let step = Step { prepared, params, draws, formats, time, answer, reply, is_empty_insert };
+    journal.push(step, bytes);
 }

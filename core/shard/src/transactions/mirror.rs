@@ -158,6 +158,11 @@ impl MirrorTransaction {
 }
 
 impl Transactions {
+    /// Returns whether an open transaction has written rows of `table`.
+    pub fn has_buffered_writes(&self, table: TableId) -> bool {
+        self.open.values().any(|open| open.writes.tables().any(|written| written.id == table))
+    }
+
     /// Opens the transaction of `progress` on the leader `shard`, with the snapshot and the read
     /// set that it has on a mirror. `hold` is the one that `adopted` names.
     ///

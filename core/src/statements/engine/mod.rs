@@ -320,7 +320,7 @@ impl StatementEngine for InstanceEngine {
             }
         }
         if definitions::may_postdate_snapshot(call.prepared, call.context)
-            || mirror::reads::leaving(call).is_some()
+            || mirror::reads::leaving(state, call).is_some()
             || must_wait_for_catalog(&state.replicas, call.prepared)
         {
             return FastPathResult::MustWait;
@@ -356,7 +356,8 @@ impl StatementEngine for InstanceEngine {
             choose_snapshot(call.context, call.prepared);
             one_set::predict(&self.instance.borrow(), call);
             let Call { context, prepared, params, interrupt } = *call;
-            if let Some(transaction) = mirror::reads::leaving(call)
+            let leaving = mirror::reads::leaving(&self.instance.borrow(), call);
+            if let Some(transaction) = leaving
                 && let Err(error) =
                     boxed(|| mirror::reads::hand_over(&self.instance, transaction, interrupt)).await
             {
@@ -370,6 +371,9 @@ impl StatementEngine for InstanceEngine {
             definitions::begin_definition_reads(&self.instance.borrow().replicas, call.context);
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
             definitions::finish_statement(&self.instance, call, &mut outcome, rows).await;
+            if let Ok(done) = &outcome.result {
+                self.instance.borrow_mut().learn_from_insert(call.prepared, done.tag);
+            }
             let state = self.instance.borrow();
             let error = outcome.result.as_ref().err();
             state.security.audit_execution(&state.clients, call, completed, error);

@@ -2,8 +2,8 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, InstanceId, LogIndex, Term, Timestamp, TransactionId, TransactionProgress,
-    Wire, wire_enum, wire_struct,
+    CatalogVersion, InstanceId, LogIndex, TableId, Term, Timestamp, TransactionId,
+    TransactionProgress, Wire, wire_enum, wire_struct,
 };
 use basalt_shard::ShardSnapshotState;
 use basalt_types::schema::TableRef;
@@ -109,7 +109,7 @@ pub enum MirrorRequest {
     /// Returns the snapshot's next chunk, which may be empty, or `None` after the last.
     Chunk,
     /// Asks the leader for a [`MirrorIndex`], with the entries that follow `after` if that is set.
-    Index { after: Option<LogIndex>, holds: Option<HoldRenewal> },
+    Index { after: Option<LogIndex>, holds: Option<HoldRenewal>, watched: Vec<TableId> },
     /// Returns the source's entries that follow `after`, once it has applied `wanted` or has waited
     /// briefly for that.
     Entries { after: LogIndex, wanted: ReadIndex },
@@ -122,7 +122,7 @@ pub enum MirrorRequest {
 wire_enum!(MirrorRequest {
     1 = Open { bytes_max },
     2 = Chunk,
-    3 = Index { after, holds },
+    3 = Index { after, holds, watched },
     4 = Entries { after, wanted },
     5 = Adopt { transaction, reads },
     6 = Close,
@@ -161,7 +161,9 @@ pub struct MirrorIndex {
     pub is_blocked: bool,
     /// The indexes of the mirror's holds in ascending order, if the request has renewed them.
     pub holds: Option<Vec<LogIndex>>,
+    /// The watched tables of the request that have no uncommitted write.
+    pub settled: Vec<TableId>,
     pub entries: MirrorEntries,
 }
 
-wire_struct!(MirrorIndex { read_index, is_blocked, holds, entries });
+wire_struct!(MirrorIndex { read_index, is_blocked, holds, settled, entries });

@@ -206,7 +206,7 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
 
 /// Returns whether no execution of `call` at its session has written or locked rows.
 fn has_only_read(state: &State, call: &Call<'_>) -> bool {
-    call.prepared.access.relations.writes.is_empty()
+    (call.prepared.access.relations.writes.is_empty() || state.expects_no_insert(call.prepared))
         && delegation_key(call).is_some_and(|key| !state.query.delegation.has_written(key))
 }
 

@@ -716,12 +716,19 @@ fn messages_about_conflicts_round_trip() {
 fn mirror_requests() -> [MirrorRequest; 6] {
     let wanted = ReadIndex { index: LogIndex(9), term: Term(3), catalog: CatalogVersion(7) };
     let (holds, entries) = (Some(vec![LogIndex(8)]), vec![(3, Bytes::from_static(b"entry"))]);
-    round_trip_value(&MirrorIndex { read_index: wanted, is_blocked: true, holds, entries });
+    let settled = vec![TableId(600)];
+    round_trip_value(&MirrorIndex {
+        read_index: wanted,
+        is_blocked: true,
+        holds,
+        settled,
+        entries,
+    });
     let holds = Some(HoldRenewal { kept: vec![LogIndex(4)], wants_new: true });
     [
         MirrorRequest::Open { bytes_max: 1 << 30 },
         MirrorRequest::Chunk,
-        MirrorRequest::Index { after: Some(LogIndex(8)), holds },
+        MirrorRequest::Index { after: Some(LogIndex(8)), holds, watched: vec![TableId(600)] },
         MirrorRequest::Entries { after: LogIndex(8), wanted },
         MirrorRequest::Adopt { transaction: progress(), reads: Bytes::from_static(b"reads") },
         MirrorRequest::Close,

@@ -30,6 +30,7 @@ pub(super) fn retire(state: &mut State, phase: MirrorPhase) {
     let readers = &mut state.followers.mirror;
     readers.stop_serving();
     readers.wake();
+    readers.watched.clear();
     for open in readers.transactions.values_mut() {
         open.release_snapshot();
     }

@@ -21,8 +21,10 @@
 //! | this one | the decision to build or to drop a mirror |
 //! | `sync` | the task that loads a mirror and keeps it current |
 //! | [`reads`] | the routing and execution of queries, and the handover of transactions |
+//! | `inserts` | the inserts that find all their rows, and so only read |
 //! | [`source`] | the part of the source and of the leader |
 
+mod inserts;
 mod limits;
 pub mod reads;
 pub mod source;

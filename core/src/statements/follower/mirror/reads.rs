@@ -5,9 +5,10 @@
 //! | a query outside a transaction, or at READ COMMITTED before the first write | its own |
 //! | a query of a serializable transaction that has used no leader | [the transaction's](MirrorTransaction) |
 //!
-//! The statements of a routine are routed one by one, by the same rules. Any other statement that
-//! uses rows goes to the leader, as does a query that the mirror does not serve. A serializable
-//! transaction that has read the mirror is [handed over](hand_over) first.
+//! The statements of a routine are routed one by one, by the same rules, and an insert that
+//! [finds all its rows](super::inserts) counts as a query. Any other statement that uses rows goes
+//! to the leader, as does a query that the mirror does not serve. A serializable transaction that
+//! has read the mirror is [handed over](hand_over) first.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -51,16 +52,15 @@ pub struct Arrival {
     ticket: u64,
 }
 
-/// Returns whether `prepared` is a query of stored tables that needs nothing but a snapshot, and
-/// can be repeated on the leader.
-fn is_plain_query(prepared: &Prepared) -> bool {
-    let (reads, effects) = (&prepared.access.relations.reads, &prepared.access.effects);
-    is_snapshot_query(prepared)
+/// Returns whether `prepared` is expected to need nothing but a snapshot of stored tables, and can
+/// be repeated on the leader.
+fn is_plain_read(state: &State, prepared: &Prepared) -> bool {
+    let (access, effects) = (&prepared.access, &prepared.access.effects);
+    (is_snapshot_query(prepared) || state.expects_no_insert(prepared))
         && prepared.procedural.is_none()
         && !(effects.may_wait || effects.notifies)
         && !(effects.exports_snapshot || effects.fixes_snapshot)
-        && !reads.is_empty()
-        && reads.iter().all(|table| *table >= TableId::FIRST_USER)
+        && access.tables().min().is_some_and(|lowest| lowest >= TableId::FIRST_USER)
 }
 
 /// Returns whether the session `context` lets a mirror serve its next statement.
@@ -83,12 +83,13 @@ pub fn unadopted(context: &SessionContext) -> Option<&Transaction> {
 
 /// Returns the transaction of `call` if it must be handed over before the statement is even routed.
 #[inline(always)]
-pub fn leaving<'a>(call: &Call<'a>) -> Option<&'a Transaction> {
+pub fn leaving<'a>(state: &State, call: &Call<'a>) -> Option<&'a Transaction> {
     let Call { prepared, context, .. } = *call;
     unadopted(context).filter(|_| {
         let effects = &prepared.access.effects;
-        !matches!(prepared.plan, Plan::Query(_) | Plan::Point(_) | Plan::Call(_))
-            || !is_read_only(prepared)
+        let is_query = matches!(prepared.plan, Plan::Query(_) | Plan::Point(_) | Plan::Call(_))
+            && is_read_only(prepared);
+        !(is_query || state.expects_no_insert(prepared))
             || effects.exports_snapshot
             || effects.fixes_snapshot
             || may_postdate_snapshot(prepared, context)
@@ -118,22 +119,23 @@ impl State {
         let Some(mirror) = self.replicas.following_mirror() else { return false };
         let (group, replicas) = (mirror.group.id(), &self.replicas);
         let is_at_home = || {
-            replicas.sole_owner(context.database) == Some(group)
+            // The writes of a global table do not go through its replica set alone.
+            replicas.sole_owner(context.database) == Some(group) && is_read_only(prepared)
                 || home_owner_for(replicas, &statement) == Some(group)
         };
         // The mirror has neither the cold tables nor the relations without storage.
-        let is_cold = |table: &TableId| {
-            let table = replicas.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(*table));
+        let is_cold = |table: TableId| {
+            let table = replicas.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(table));
             table.is_some_and(|table| table.is_cold())
         };
-        let is_missing = |table: &TableId| mirror.store.table(*table).is_none() && is_cold(table);
-        is_plain_query(prepared)
+        let is_missing = |table: TableId| mirror.store.table(table).is_none() && is_cold(table);
+        is_plain_read(self, prepared)
             && prepared.access.forward.is_none()
             && prepared.access.read_preference.is_none()
             && self.has_mirror_for(context)
             && is_at_home()
             && known_route(replicas, &statement).is_none_or(|route| route == Route::One(group))
-            && !prepared.access.relations.reads.iter().any(is_missing)
+            && !prepared.access.tables().any(is_missing)
     }
 
     /// Returns the arrival of the statement that the session `context` is starting. It shares the
@@ -192,6 +194,10 @@ impl State {
             return None;
         }
         let at = self.mirror_snapshot(statement, arrival)?;
+        let writes = &statement.prepared.access.relations.writes;
+        if !writes.is_empty() && !self.has_all_writes(writes, at) {
+            return None;
+        }
         let result = match &statement.prepared.plan {
             Plan::Point(plan)
                 if statement.serializable_transaction().is_none()
@@ -243,8 +249,8 @@ impl State {
     #[inline]
     pub fn record_forwarded(&mut self, call: &Call<'_>, began: Mono) {
         let Call { prepared, context, .. } = *call;
-        let has_only_read = |own: &Transaction| !own.has_written() && !own.has_locked();
-        let is_read = is_plain_query(prepared)
+        let has_only_read = |own: &Transaction| own.written().0 == 0 && !own.has_locked();
+        let is_read = is_plain_read(self, prepared)
             && context.transaction.as_deref().is_none_or(has_only_read)
             && context.settings.borrow().read_preference() == ReadPreference::Leader;
         self.record_remote_load(context.database, is_read, began);
@@ -327,7 +333,8 @@ pub async fn execute(
         confirm(instance, arrival, interrupt).await;
         interrupt.check()?;
         let mut result = instance.borrow_mut().try_mirror_read(statement, arrival, rows);
-        if result.is_none() {
+        // An insert gets one time slice, so that it releases no rows before it is known to be a read.
+        if result.is_none() && is_read_only(statement.prepared) {
             result = boxed(|| run_in_slices(instance, statement, arrival, interrupt, rows)).await?;
         }
         if result.is_some() {

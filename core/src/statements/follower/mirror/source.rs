@@ -129,8 +129,8 @@ fn respond(
     let response = match request {
         MirrorRequest::Open { bytes_max } => open(state, mirror, *bytes_max).map(payload),
         MirrorRequest::Chunk => next_chunk(state, mirror).map(payload),
-        MirrorRequest::Index { after, holds } => {
-            confirm(state, mirror, *after, holds.as_ref()).map(payload)
+        MirrorRequest::Index { after, holds, watched } => {
+            confirm(state, mirror, *after, holds.as_ref(), watched).map(payload)
         }
         MirrorRequest::Entries { after, .. } => entries_after(state, mirror, *after).map(payload),
         MirrorRequest::Adopt { transaction, reads } => {
@@ -240,17 +240,24 @@ fn confirm(
     mirror: MirrorId,
     after: Option<LogIndex>,
     renewal: Option<&HoldRenewal>,
+    watched: &[TableId],
 ) -> SqlResult<MirrorIndex> {
     let entries = after.map(|after| entries_after(state, mirror, after)).transpose()?;
     let holds = renewal.map(|renewal| renew_holds(state, mirror, renewal)).transpose()?;
     let shard = state.replicas.shard.as_ref().ok_or_else(forgotten)?;
     let (index, term) = (shard.group.committed(), shard.group.term());
+    // A write is in the buffer of its transaction, and from its proposal on in the store.
+    let is_settled = |table: &TableId| {
+        shard.store.newest_write(*table) <= shard.applied_at
+            && !state.transactions.has_buffered_writes(*table)
+    };
     Ok(MirrorIndex {
         read_index: ReadIndex { index, term, catalog: state.replicas.catalog_version() },
         is_blocked: shard.read_index() > index
             || !state.transactions.table_locks.is_empty()
             || state.replicas.outbound_migration().is_some(),
         holds,
+        settled: watched.iter().copied().filter(is_settled).collect(),
         entries: entries.unwrap_or_default(),
     })
 }

@@ -213,7 +213,7 @@ impl MirrorTask<'_> {
         batch: &mut Vec<Resolver<()>>,
     ) -> Result<bool, Ended> {
         let after = self.with_replica(MirrorPhase::Following, |replica| replica.last_queued())?;
-        let Some(MirrorIndex { read_index, is_blocked, mut entries, .. }) =
+        let Some(MirrorIndex { read_index, is_blocked, settled, mut entries, .. }) =
             self.ask_leader(Some(after)).await?
         else {
             basalt_runtime::sometimes!("mirror: has no leader");
@@ -255,7 +255,7 @@ impl MirrorTask<'_> {
         let is_current = rounds < ROUNDS_MAX;
         if is_current && !is_blocked {
             let readers = &mut self.instance.borrow_mut().followers.mirror;
-            (readers.confirmed, readers.is_serving) = (number, true);
+            (readers.confirmed, readers.settled, readers.is_serving) = (number, settled, true);
         } else {
             self.stop_serving(batch);
         }
@@ -299,7 +299,8 @@ impl MirrorTask<'_> {
                 self.next_contact = state.env.now.mono + CONTACT_INTERVAL;
             }
             let deadline = state.env.now.mono + state.env.config.times.group.election_timeout();
-            (MirrorRequest::Index { after: after.filter(|_| is_source), holds }, deadline)
+            let watched = state.followers.mirror.watched.clone();
+            (MirrorRequest::Index { after: after.filter(|_| is_source), holds, watched }, deadline)
         };
         let outcome = call_leader_once(self.instance, self.group, self.request(request), deadline);
         let mut index: MirrorIndex = match outcome.await {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{DatabaseId, LogIndex, TransactionId};
+use basalt_base::{DatabaseId, LogIndex, TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 use basalt_shard::ShardReplica;
 use basalt_shard::transactions::mirror::{MirrorHold, MirrorTransaction};
@@ -32,6 +32,11 @@ pub struct MirrorReaders {
     pub(in crate::statements::follower) holds: Vec<LogIndex>,
     /// The time until which new holds are taken, because transactions have needed one.
     pub(in crate::statements::follower) wants_holds_until: Mono,
+    /// The tables in which the latest `ON CONFLICT DO NOTHING` has inserted no row, the most
+    /// recent last.
+    pub(in crate::statements::follower) watched: Vec<TableId>,
+    /// The watched tables that had no uncommitted write at the request `confirmed`.
+    pub(in crate::statements::follower) settled: Vec<TableId>,
     /// The serializable transactions that no leader has adopted. They can outlive the mirror.
     pub transactions: BTreeMap<TransactionId, MirrorTransaction>,
 }

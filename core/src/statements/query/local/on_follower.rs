@@ -4,7 +4,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
 use basalt_exec::{CommandTag, ExecOutcome, Memory, RowSink};
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::{Plan, Prepared, TableAccess};
 use basalt_session::Interrupt;
 use basalt_session::follower_reads::Staleness;
 use basalt_shard::transactions::{Transactions, transaction_lost};
@@ -23,13 +23,17 @@ use crate::transactions::txn::reads::follower_read_index::{
     catch_up, follower_deadline, wait_for_outcome,
 };
 
-/// Returns whether `prepared` is a query that needs nothing but a snapshot of the rows. Locks and
-/// sequences exist only on the leader.
+/// Returns whether `prepared` is a query that needs nothing but a snapshot of the rows.
 pub fn is_snapshot_query(prepared: &Prepared) -> bool {
-    let access = &prepared.access;
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
-        && access.relations.writes.is_empty()
-        && !(access.locks_any_rows() || access.effects.has_lasting_effects)
+        && prepared.access.relations.writes.is_empty()
+        && needs_only_rows(&prepared.access)
+}
+
+/// Returns whether a statement with this `access` uses neither its connection, nor the locks and
+/// sequences that exist only on the leader.
+pub fn needs_only_rows(access: &TableAccess) -> bool {
+    !(access.locks_any_rows() || access.effects.has_lasting_effects)
         && !access.effects.reads_connection
         && !(access.effects.uses_sequences || access.relations.reads_sequence)
 }
@@ -298,7 +302,11 @@ impl State {
         attempt: &StatementAttempt<'_>,
         result: SqlResult<ExecOutcome>,
     ) -> AttemptOutcome {
+        let may_write = !attempt.statement.prepared.access.relations.writes.is_empty();
         let tag = match result {
+            // The error of an insert is final only after a wait for row locks.
+            Err(_) if may_write => return AttemptOutcome::Outdated,
+            Ok(outcome) if !outcome.writes.is_empty() => return AttemptOutcome::Outdated,
             // An internal query can ask for the locks that protect a constraint.
             Ok(outcome) if !outcome.locks.is_empty() => return AttemptOutcome::Outdated,
             Ok(outcome) => self.record_mirror_reads(attempt).map(|()| outcome.tag),
