@@ -158,3 +158,64 @@ fn many_old_versions_are_loaded_in_several_turns() {
     world.expect(0, A, &[(TOTAL, "<0 >")]);
     world.check_stores();
 }
+
+/// The number of rows of the table that [`with_sales`] creates.
+const SALES: &str = "select concat('<', count(*), '>') from sale";
+
+/// Returns two replica sets with a partitioned table of 100 rows, whose days are below 10.
+fn with_sales() -> World {
+    let mut world = replica_sets(2);
+    let create =
+        "create table sale (id int, day int, primary key (id, day)) partition by range (day)";
+    let insert = "insert into sale select g, g % 10 from generate_series(1, 100) g";
+    world.expect(0, A, &[(create, "CREATE TABLE"), (&new_partition(0), "CREATE TABLE")]);
+    world.expect(0, A, &[(insert, "INSERT 0 100")]);
+    world
+}
+
+fn new_partition(day: u32) -> String {
+    format!("create table sale_{day} partition of sale for values from ({day}) to ({day} + 10)")
+}
+
+#[test]
+fn new_partition_keeps_the_history_of_its_parent() {
+    let mut world = with_sales();
+    let before = just_before(&world);
+    world.expect(0, A, &[("delete from sale", "DELETE 100"), (&new_partition(10), "CREATE")]);
+    world.expect(0, A, &[("insert into sale values (1, 11)", "INSERT 0 1")]);
+    assert_past(&mut world, 1, before, SALES, "<100>");
+    let after = just_before(&world);
+    let default = "create table rest partition of sale default";
+    world.expect(0, A, &[("delete from sale", "DELETE 1"), (default, "CREATE TABLE")]);
+    assert_past(&mut world, 1, before, SALES, "<100>");
+    assert_past(&mut world, 1, after, SALES, "<1>");
+}
+
+#[test]
+fn new_partition_does_not_hide_the_earlier_rows_of_its_keys() {
+    let default = "create table rest partition of sale default";
+    for (earlier, removal) in
+        [(default, "delete from rest"), (&*new_partition(10), "drop table sale_10")]
+    {
+        let mut world = with_sales();
+        world.expect(0, A, &[(earlier, "CREATE"), ("insert into sale values (1, 11)", "INSERT")]);
+        let before = just_before(&world);
+        world.expect(0, A, &[(&format!("{removal}; {}", new_partition(10)), "CREATE TABLE")]);
+        assert_past(&mut world, 1, before, &format!("{SALES} where day = 11"), "72000");
+        assert_past(&mut world, 1, before, "table sale_10", "72000");
+    }
+}
+
+#[test]
+fn rows_that_are_loaded_into_a_new_partition_are_not_read_before_their_commit() {
+    let mut world = with_sales();
+    let before = just_before(&world);
+    let load = "insert into sale_10 select g, 11 from generate_series(1, 20000) g";
+    world.expect(0, A, &[("begin", "BEGIN"), (&new_partition(10), "CREATE"), (load, "INSERT")]);
+    let uncommitted = just_before(&world);
+    world.expect(0, A, &[("commit", "COMMIT")]);
+    assert_past(&mut world, 1, before, SALES, "<100>");
+    assert_past(&mut world, 1, uncommitted, SALES, "A large transaction was committing");
+    let after = just_before(&world);
+    assert_past(&mut world, 1, after, SALES, "<20100>");
+}

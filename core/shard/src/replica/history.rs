@@ -6,9 +6,10 @@
 //! the history of their tables begins anew.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
-use basalt_base::{BucketId, LogIndex, Timestamp};
+use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
 use basalt_cluster::governor::CLOCK_TOLERANCE_US;
 use basalt_cluster::history::{HistoryLimit, HistoryStart};
 use basalt_runtime::{Mono, Now};
@@ -114,12 +115,18 @@ impl ShardReplica {
                 append(write.table, VersionRecord { kind, period, bucket, key, row, shared_row });
             }
             for table in &prepared.intents {
-                let (kind, period, bucket) = (RecordKind::Gap, period.clone(), BucketId::GLOBAL);
-                append(
-                    *table,
-                    VersionRecord { kind, period, bucket, key: &[], row: None, shared_row: None },
-                );
+                append(*table, gap(period.clone()));
             }
+        }
+    }
+
+    /// Makes `table` unreadable from `since` until now, if it is a partition. Its transaction has
+    /// just ended, and has stored rows since then with timestamps that precede the commit. Other
+    /// tables are never read as of a time before their creation.
+    pub(super) fn log_filled_partition(&mut self, table: TableId, since: Timestamp) {
+        let is_partition = self.store.table(table).is_some_and(|table| table.is_partition());
+        if let Some(storage_id) = self.store.storage_id(table).filter(|_| is_partition) {
+            self.store.old_versions.append(storage_id, &gap(since..self.clock.last()));
         }
     }
 
@@ -129,4 +136,10 @@ impl ShardReplica {
         self.log_late_commits(self.group.committed().min(self.speculated));
         self.history.late_commits.iter().all(|commit| !commit.period.contains(&stamp))
     }
+}
+
+/// Returns the record that makes a table unreadable for `period`.
+fn gap(period: Range<Timestamp>) -> VersionRecord<'static> {
+    let (kind, bucket) = (RecordKind::Gap, BucketId::GLOBAL);
+    VersionRecord { kind, period, bucket, key: &[], row: None, shared_row: None }
 }

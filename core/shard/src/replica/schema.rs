@@ -146,7 +146,7 @@ impl ShardReplica {
         writes: &WriteBlock,
     ) {
         if let Some(write) = writes.write_at(0) {
-            self.fills.add(write.table, index, self.applied);
+            self.fills.add(write.table, index, timestamp, self.applied);
         }
         self.store.fill(index, timestamp, writes);
     }
@@ -392,8 +392,9 @@ impl ShardReplica {
                     for table in
                         self.drafts.remove(&transaction).into_iter().flat_map(|draft| draft.tables)
                     {
-                        if self.fills.remove(table) {
+                        if let Some(since) = self.fills.remove(table) {
                             self.store.renew_generation(table);
+                            self.log_filled_partition(table, since);
                         }
                     }
                     // A draft that was never prepared leaves the rows that it has staged.

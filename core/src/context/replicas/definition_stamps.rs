@@ -1,5 +1,8 @@
 //! The stamp of the last schema change of each relation. Statements are always planned with the
 //! newest catalog, so a relation cannot be read as of an earlier stamp.
+//!
+//! A new partition is an exception. It has no rows at earlier stamps, so its parent has the same
+//! rows with it as without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +40,16 @@ impl DefinitionStamps {
             self.unlisted = start;
             return self.changed.clear();
         }
-        for op in commit.changes.iter().flat_map(ResolvedChange::ops) {
+        for change in &commit.changes {
+            self.record_statement(change.ops(), start, ring);
+        }
+    }
+
+    fn record_statement(&mut self, ops: &[SchemaOp], start: HistoryStart, ring: &RingState) {
+        let added = added_partition(ops);
+        for op in ops {
             match op {
+                SchemaOp::AlterTable(def) if added.is_some_and(|(_, parent)| parent == def.id) => {}
                 SchemaOp::DropTable(id) => drop(self.changed.remove(id)),
                 SchemaOp::DropDatabase(_) => {
                     self.restoring.retain(|id| ring.catalog.databases.get(*id).is_some());
@@ -58,10 +69,30 @@ impl DefinitionStamps {
                 _ => self.changed.extend(op.relation().map(|id| (id, start))),
             }
         }
+        // A query can skip an intermediate parent, from which another partition may have been
+        // dropped for the same keys. The new one therefore reaches back only as far as its parent.
+        if let Some((partition, parent)) = added {
+            self.changed.insert(partition, self.start(parent));
+        }
     }
 
     /// Returns the stamp from which the existing `relation` has had its definition and storage.
     pub fn start(&self, relation: TableId) -> HistoryStart {
         self.changed.get(&relation).copied().unwrap_or(self.unlisted)
     }
+}
+
+/// Returns the partition that the statement with `ops` creates, and its parent. Returns `None` if
+/// the parent already has a default partition, which may have had rows with the new one's keys.
+fn added_partition(ops: &[SchemaOp]) -> Option<(TableId, TableId)> {
+    let (partition, parent) = ops.iter().find_map(|op| match op {
+        SchemaOp::CreateTable(table) => Some((table.id, table.partitioning.parent()?)),
+        _ => None,
+    })?;
+    let siblings = ops.iter().find_map(|op| match op {
+        SchemaOp::AlterTable(table) if table.id == parent => Some(&table.partitioning),
+        _ => None,
+    })?;
+    let default = siblings.default_position().map(|at| siblings.partitions[at].table);
+    default.is_none_or(|default| default == partition).then_some((partition, parent))
 }
