@@ -537,6 +537,8 @@ pub enum LockWait {
     NoWait,
     /// Waits up to the given timeout, or indefinitely if `None`.
     AtMost(Option<Duration>),
+    /// Like `AtMost`, but soon gives up, without an error, if another table lock is ahead.
+    UnlessQueued(Option<Duration>),
 }
 
 /// The scope of the advisory locks to release.

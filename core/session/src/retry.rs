@@ -107,6 +107,11 @@ impl RetryPolicy {
         self.retries = self.retries.saturating_add(u32::from(is_allowed));
         is_allowed
     }
+
+    /// Makes the time limit of [`RetryPolicy::allows_within`] start again at the next failure.
+    pub fn reset_time_limit(&mut self) {
+        self.deadline = None;
+    }
 }
 
 /// Returns whether work that failed with `error` may succeed if it is repeated from the start.

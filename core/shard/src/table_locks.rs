@@ -21,6 +21,9 @@ use crate::row_locks::{RowWait, deadlock};
 /// How long a wait must last before deadlock detection sees it. While a lock is being acquired on
 /// several replica sets, brief cycles occur that resolve by themselves.
 const DEADLOCK_DELAY: Duration = Duration::from_millis(500);
+/// The time after which a transaction can give up a wait without telling the leader, and still not
+/// be mistaken for a member of a deadlock.
+pub const BRIEF_WAIT: Duration = Duration::from_millis(100);
 /// The time after which a wait that was not renewed is assumed to have been abandoned.
 const WAIT_EXPIRY: Duration = Duration::from_millis(500);
 /// The bit that distinguishes the numbers of table lock waits from those of row lock waits.
@@ -205,7 +208,11 @@ impl TableLocks {
 
     /// Returns the waits that have lasted long enough to be part of a deadlock.
     pub fn long_waits(&self, now: Mono) -> impl Iterator<Item = RowWait> {
-        let long = self.waits.values().filter(move |wait| now >= wait.since.mono + DEADLOCK_DELAY);
+        let long = self.waits.values().filter(move |wait| {
+            // The factor allows for the last request of a brief wait, which is renewed until its end.
+            now >= wait.since.mono + DEADLOCK_DELAY
+                && wait.renewed >= wait.since.mono + BRIEF_WAIT * 3
+        });
         long.map(|wait| RowWait {
             transaction: wait.request.transaction,
             number: wait.number,

@@ -328,6 +328,42 @@ fn a_commit_that_conflicts_keeps_its_claim() {
 }
 
 #[test]
+fn a_claim_that_keeps_conflicting_does_not_deadlock_with_a_schema_change() {
+    on_both(|cluster| {
+        let (read, job) = (cluster.ids[0], cluster.ids[1]);
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin; {SIGN}
+             a: select '<' || id || '>' from h where id = $2 for update skip locked => <{job}>
+             a: select pg_sleep(1.5) => ..."
+        ));
+        cluster.world.run(Duration::from_secs(2));
+        cluster.run(OVERWRITE);
+        cluster.world.query(cluster.at[0], A, &format!("update h set v = 0 where id = {job}; commit"));
+        // Each replay outlasts its reservation. The sixth conflict, after 7.5 seconds, makes the
+        // next one lock the table, for which the schema change is already waiting.
+        let (writer, overwrite) = (cluster.at[1], format!("update h set v = v + 1 where id = {read}"));
+        for _ in 0..145 {
+            if cluster.world.is_ready(writer, ConnId(2)) {
+                cluster.world.query(writer, ConnId(2), &overwrite);
+            }
+            cluster.world.run(Duration::from_millis(50));
+        }
+        cluster.run(
+            "c: alter table h add x int => ...
+             b: update h set v = v + 5 where id = $2 => ...",
+        );
+        cluster.world.run(Duration::from_secs(4));
+        cluster.run(
+            "a => COMMIT
+             c => ALTER TABLE
+             b => UPDATE 1
+             c: VALUES_OF h where id = $2 => <5>",
+        );
+    });
+}
+
+#[test]
 fn a_commit_that_is_not_replayed_releases_its_locks() {
     for other in ["select 1", "select pg_advisory_lock(v) from h"] {
         on_both(|cluster| {

@@ -46,6 +46,9 @@ use crate::transaction_block::BlockState;
 pub const REPLAY_BYTES: usize = 8 << 20;
 /// The number of replays that follow their failure without a delay.
 const IMMEDIATE_REPLAYS: u32 = 2;
+/// The time for which a block keeps its row locks while it fails without a rival. The cause may be
+/// a schema change that is waiting for them.
+const STALL_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
 
 /// The state of a session before one attempt at a client's statement or at a commit.
 #[derive(Clone, Copy)]
@@ -62,6 +65,8 @@ pub(crate) struct Replays {
     retries: RetryPolicy,
     /// The time of the first failure.
     began: Mono,
+    /// The first of the latest failures that no other transaction has caused, if there are any.
+    stalled_since: Option<Mono>,
     /// The `statement_timeout` of the client's statement, which bounds all its replays.
     timeout: Option<Duration>,
 }
@@ -202,6 +207,7 @@ impl<E: Engine> Session<E> {
                 contention: Contention::default(),
                 retries,
                 began: self.engine.now(),
+                stalled_since: None,
                 timeout: self.settings.borrow().timeouts().statement,
             })
         });
@@ -300,7 +306,15 @@ impl<E: Engine> Session<E> {
     fn may_replay(&self, error: &SqlError, replays: &mut Replays) -> bool {
         let is_contended = replays.contention.record(error);
         let timeout = self.client.sessions.limits.retry_timeout;
-        let is_recent = replays.retries.allows_within(error, self.engine.now(), timeout);
+        let now = self.engine.now();
+        let is_recent = replays.retries.allows_within(error, now, timeout);
+        if is_contended {
+            // The time spent on conflicts must not count against a later failover or schema change.
+            replays.retries.reset_time_limit();
+            replays.stalled_since = None;
+        } else {
+            replays.stalled_since.get_or_insert(now);
+        }
         (is_contended || is_recent) && !self.client.has_failed()
     }
 
@@ -371,10 +385,13 @@ impl<E: Engine> Session<E> {
         let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
         let is_deadlock = cause.state == SqlState::DeadlockDetected;
         let is_immediate = replays.retries.retries() <= IMMEDIATE_REPLAYS;
-        // A handover or a schema change may be waiting for the locks.
-        let is_in_the_way = is_deadlock || cause.is_bucket_not_owned() || cause.is_table_changed();
-        let keeps_locks = contested_table(cause).is_some() || is_immediate && !is_in_the_way;
-        let restart = if keeps_locks { Restart::KeepingLocks } else { Restart::ReleasingLocks };
+        // Without its locks, the block can lose a row that it has claimed. It gives them up only if
+        // the other member of a deadlock, a handover or a schema change needs them.
+        let is_stalled = |since: Mono| engine.now().since(since) >= STALL_WITH_LOCKS_MAX;
+        let is_in_the_way = is_deadlock
+            || cause.is_bucket_not_owned()
+            || replays.stalled_since.is_some_and(is_stalled);
+        let restart = if is_in_the_way { Restart::ReleasingLocks } else { Restart::KeepingLocks };
         let failed = self.block.as_ref().expect("the block is open").transaction.clone();
         let transaction = self.wait_for(engine.restart(&failed, restart, &shared.interrupt)).await;
         // The replay repeats the values that it has drawn from these versions.

@@ -23,6 +23,11 @@ impl Transaction {
         self.progress(GroupId::RING).outlasts(error)
     }
 
+    /// Returns whether the transaction has taken over the row locks of a failed attempt.
+    pub fn inherits_locks(&self) -> bool {
+        self.is_restarted.get()
+    }
+
     /// Returns the transaction that replays this one. It has the same start time, and no statements.
     /// If it `inherits_locks`, its end reaches the same leaders.
     pub fn successor(&self, inherits_locks: bool) -> Transaction {

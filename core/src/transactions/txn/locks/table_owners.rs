@@ -18,6 +18,7 @@ use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::draft::Draft;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, LockWait, SessionContext, Transaction};
+use basalt_shard::table_locks::BRIEF_WAIT;
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::privilege::Privileges;
@@ -244,7 +245,7 @@ impl Owners<'_> {
     }
 
     /// Locks `table` in `mode` until the transaction ends or rolls back to an earlier savepoint.
-    /// Returns `false` if the lock is unavailable and `wait` is `NoWait`. After `true`, this
+    /// Returns `false` if the lock is unavailable and `wait` gives up. After `true`, this
     /// instance's catalog has every committed change of the table.
     ///
     /// # Errors
@@ -284,7 +285,13 @@ impl Owners<'_> {
         context: &SessionContext,
         tables: &[TableId],
     ) -> SqlResult<()> {
-        let wait = LockWait::AtMost(context.settings.borrow().timeouts().lock);
+        let timeout = context.settings.borrow().timeouts().lock;
+        // A schema change that is ahead in the queue may be waiting for the inherited row locks. The
+        // deadlock would cost a replay its claims, so it tries once more without the table lock.
+        let wait = match self.transaction.inherits_locks() {
+            true => LockWait::UnlessQueued(timeout),
+            false => LockWait::AtMost(timeout),
+        };
         let any = Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE;
         for id in tables {
             let catalog = self.instance.borrow().replicas.committed_catalog(context.database)?;
@@ -335,7 +342,7 @@ impl Owners<'_> {
     }
 
     /// Acquires a table lock in rounds, and returns the highest schema version among the replica
-    /// sets, or `None` if it would have to wait and `wait` is `NoWait`.
+    /// sets, or `None` if it would have to wait and `wait` gives up.
     ///
     /// Competing locks queue on the first replica set, so they cannot each win a different one. A
     /// transaction that already uses the table on one replica set may go on to use it on the
@@ -368,10 +375,15 @@ impl Owners<'_> {
                 let waited = self.instance.borrow().env.now.mono.since(began);
                 match wait {
                     LockWait::NoWait => return Ok(None),
-                    LockWait::AtMost(Some(timeout)) if waited >= timeout => {
+                    LockWait::UnlessQueued(_) if !holds_first && waited >= BRIEF_WAIT => {
+                        return Ok(None);
+                    }
+                    LockWait::AtMost(Some(timeout)) | LockWait::UnlessQueued(Some(timeout))
+                        if waited >= timeout =>
+                    {
                         return Err(lock_timeout());
                     }
-                    LockWait::AtMost(_) => {
+                    LockWait::AtMost(_) | LockWait::UnlessQueued(_) => {
                         deadline = self.instance.borrow().env.leader_wait_deadline()
                     }
                 }
