@@ -333,6 +333,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         temporary: default.temporary,
         // With small statements, some journals overflow.
         replay_bytes: default.replay_bytes.min(statement_memory / 64),
+        skips_tentative_reservations: false,
         // As in the default configuration, two maximal statements fit at a time. Prepared
         // statements do not shrink with the limit, so they get an allowance.
         working_memory: size(Limit::WorkingBytes, statement_memory / 2 * 5 + (256 << 10)),

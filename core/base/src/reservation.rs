@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 use std::ops::{BitAnd, BitOr};
+use std::time::Duration;
 
 use crate::codec::{CodecResult, Reader, Writer};
 use crate::encode::{Wire, wire_struct};
@@ -58,7 +59,8 @@ impl BitAnd for TableFilter {
 pub struct Reservation {
     /// The tables whose reads are reserved.
     pub tables: TableFilter,
-    /// The time for which the transaction may be idle while another waits for the reservation.
+    /// The time for which the transaction may be idle while another waits for the reservation, or
+    /// the maximum for [`Reservation::TENTATIVE`]. A separate flag would enlarge every request.
     pub hold_ms: NonZeroU16,
     /// The time for which the statement may queue after other reservations.
     pub wait_ms: u16,
@@ -71,6 +73,25 @@ impl Reservation {
     pub const HOLD_MS_MAX: u16 = 4_000;
     /// The longest time for which a reader queues.
     pub const WAIT_MS_MAX: u16 = 10_000;
+    /// The terms for a query that its instance has not seen in a finished block, so that a write is
+    /// only a possibility. Such a reservation ignores writers, and lapses even if its holder is active.
+    pub const TENTATIVE: Reservation = Reservation {
+        tables: TableFilter::ALL,
+        hold_ms: NonZeroU16::MAX,
+        wait_ms: Reservation::WAIT_MS_MAX,
+    };
+    /// The time for which a tentative reservation delays other readers.
+    const TENTATIVE_HOLD_MS: u16 = 2_000;
+
+    pub fn is_tentative(self) -> bool {
+        self.hold_ms == Reservation::TENTATIVE.hold_ms
+    }
+
+    /// Returns the time for which the reservation holds while another transaction waits for it.
+    pub fn hold(self) -> Duration {
+        let ms = if self.is_tentative() { Self::TENTATIVE_HOLD_MS } else { self.hold_ms.get() };
+        Duration::from_millis(ms.into())
+    }
 
     /// Returns a reservation of `tables` for `hold_ms`, or for the maximum if that is less.
     pub fn new(tables: TableFilter, hold_ms: u64) -> Reservation {
@@ -95,6 +116,11 @@ impl Wire for Reservation {
 
     fn read(r: &mut Reader) -> CodecResult<Reservation> {
         let (tables, (hold_ms, wait_ms)): (_, (u16, _)) = Wire::read(r)?;
-        Ok(Reservation { wait_ms, ..Reservation::new(tables, hold_ms.into()) })
+        let terms = if hold_ms == Reservation::TENTATIVE.hold_ms.get() {
+            Reservation::TENTATIVE
+        } else {
+            Reservation::new(tables, hold_ms.into())
+        };
+        Ok(Reservation { tables, wait_ms, ..terms })
     }
 }

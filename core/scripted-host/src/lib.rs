@@ -21,4 +21,4 @@ mod unlikely_paths;
 mod world;
 
 pub use unlikely_paths::is_disruptive;
-pub use world::{EPOCH_US, MS, Node, NodeInput, World, disable_replays};
+pub use world::{EPOCH_US, MS, Node, NodeInput, World, disable_replays, reserve_new_queries};

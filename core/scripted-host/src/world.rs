@@ -201,6 +201,7 @@ impl World {
                 catch_up_log: 0,
                 cold: ColdLimits::tiny(),
                 replay_bytes: REPLAY_BYTES.get(),
+                skips_tentative_reservations: !RESERVES_NEW_QUERIES.get(),
                 ..Limits::default()
             },
             times: Times::default(),
@@ -494,6 +495,13 @@ fn without_dropped(mut msg: Msg, drops: fn(&Body) -> bool) -> Option<Msg> {
 
 thread_local! {
     static REPLAY_BYTES: Cell<usize> = Cell::new(Limits::default().replay_bytes);
+    static RESERVES_NEW_QUERIES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes the instances that this thread adds from now on reserve the keys of new queries, as a
+/// server does. Other tests do without that, because all their queries are new.
+pub fn reserve_new_queries() {
+    RESERVES_NEW_QUERIES.set(true);
 }
 
 /// Makes the instances that this thread adds from now on neither replay blocks nor learn to reserve.

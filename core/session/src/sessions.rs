@@ -44,6 +44,8 @@ pub struct SessionLimits {
     pub login: Duration,
     /// The size of a transaction's journal up to which it can be [replayed](crate::replay).
     pub replay_bytes: usize,
+    /// Whether a new query reserves its keys [tentatively](basalt_base::Reservation::TENTATIVE).
+    pub reserves_new_queries: bool,
     /// The time for which a statement is repeated after failures that no other transaction causes.
     pub retry_timeout: Duration,
     /// The limits that the instance enforces itself, and that sessions only show.
@@ -61,6 +63,7 @@ impl Default for SessionLimits {
             portals: 1_000,
             login: Duration::from_secs(60),
             replay_bytes: crate::replay::REPLAY_BYTES,
+            reserves_new_queries: true,
             retry_timeout: Duration::from_secs(10),
             instance: None,
         }

@@ -183,6 +183,10 @@ pub struct Limits {
     /// The size of a transaction's record, in bytes, up to which it can be replayed. With 0, none is.
     #[serde(default = "replay_bytes")]
     pub replay_bytes: usize,
+    /// Whether new queries do without [tentative](basalt_base::Reservation::TENTATIVE) reservations,
+    /// which would reorder the steps of a scripted test.
+    #[serde(default)]
+    pub skips_tentative_reservations: bool,
     /// The iteration count for hashing new passwords, like PostgreSQL's `scram_iterations`.
     pub scram_iterations: u32,
     /// The amount of uncommitted log, in bytes, above which new writes wait for replication.
@@ -351,6 +355,7 @@ impl Default for Limits {
             uncommitted: uncommitted_max(),
             slice_rows: slice_rows(),
             replay_bytes: replay_bytes(),
+            skips_tentative_reservations: false,
             entry_rows: TURN_ROWS,
             page_rows: 1_024,
             buckets: DEFAULT_BUCKET_COUNT,

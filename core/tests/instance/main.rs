@@ -167,7 +167,7 @@ use basalt_core::internals::replication::snapshot::create;
 use basalt_core::internals::state::State;
 use basalt_core::message::{self, Body, Request, RequestKind};
 use basalt_core::{ColdLimits, Msg, Times};
-use world::{EPOCH_US, MS, NodeInput, World, disable_replays};
+use world::{EPOCH_US, MS, NodeInput, World, disable_replays, reserve_new_queries};
 
 /// Returns the text of the file `path` below `core/tests`. Reading it at run time means that an
 /// edit of the file needs no new build.

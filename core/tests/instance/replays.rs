@@ -339,10 +339,15 @@ fn a_claim_that_keeps_conflicting_does_not_deadlock_with_a_schema_change() {
         ));
         cluster.world.run(Duration::from_secs(2));
         cluster.run(OVERWRITE);
-        cluster.world.query(cluster.at[0], A, &format!("update h set v = 0 where id = {job}; commit"));
+        cluster.world.query(
+            cluster.at[0],
+            A,
+            &format!("update h set v = 0 where id = {job}; commit"),
+        );
         // Each replay outlasts its reservation. The sixth conflict, after 7.5 seconds, makes the
         // next one lock the table, for which the schema change is already waiting.
-        let (writer, overwrite) = (cluster.at[1], format!("update h set v = v + 1 where id = {read}"));
+        let (writer, overwrite) =
+            (cluster.at[1], format!("update h set v = v + 1 where id = {read}"));
         for _ in 0..145 {
             if cluster.world.is_ready(writer, ConnId(2)) {
                 cluster.world.query(writer, ConnId(2), &overwrite);

@@ -83,14 +83,39 @@ fn increment(cluster: &mut Cluster, read: impl Fn(u64) -> String) -> (usize, Vec
 
 #[test]
 fn readers_of_a_row_take_turns() {
+    reserve_new_queries();
     on_both(|cluster| {
         let read = |row| format!("select '<' || v || '>' from h where id = {row}");
         let (commits, errors) = increment(cluster, read);
         let (locked, _) = increment(cluster, |row| read(row) + " for update");
         println!("{commits} commits, {} errors, {locked} with FOR UPDATE", errors.len());
-        // Each instance learns from its first commit, so only the first round can fail.
-        assert!(errors.len() < CLIENTS as usize, "{errors:?}");
+        assert!(errors.is_empty(), "{errors:?}");
         assert!(commits * 10 >= locked * 8, "{commits} against {locked}");
+    });
+}
+
+#[test]
+fn a_new_query_delays_no_writer_and_takes_turns_only_until_it_is_known() {
+    reserve_new_queries();
+    on_both(|cluster| {
+        let read = "VALUES_OF h where id = $1";
+        cluster.run(&format!(
+            "c: insert into h values ($1, 10) => INSERT
+             a: begin; {read} => <10>
+             c: update h set v = 11 => UPDATE 1
+             b: begin; {read} => ..."
+        ));
+        // The activity of the holder does not prolong the wait.
+        cluster.run(&format!("a: {read} => <10>\n").repeat(6));
+        cluster.run(&format!(
+            "b => <11>
+             a: commit => COMMIT
+             b: commit => COMMIT
+             a: begin; {read} => <11>
+             b: begin; {read} => <11>
+             a: commit => COMMIT
+             b: commit => COMMIT"
+        ));
     });
 }
 

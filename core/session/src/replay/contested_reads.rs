@@ -3,12 +3,15 @@
 //! An instance learns them by query ID from the journals of all its sessions. A commit teaches it
 //! before there has been any conflict, and a failed replay also teaches it the reads that only other
 //! transactions overwrite. A lesson is forgotten after a number of commits that do not confirm it.
+//!
+//! No lesson can protect the first transactions, such as those after a restart. A lookup by key
+//! therefore reserves [tentatively](Reservation::TENTATIVE) until a block with it has ended.
 
 use std::collections::BTreeMap;
 
 use basalt_base::{Reservation, TableFilter, TableId};
-use basalt_plan::Prepared;
-use basalt_plan::physical::Access;
+use basalt_plan::physical::{Access, TableScan};
+use basalt_plan::{Plan, Prepared};
 
 use super::journal::{Journal, Step};
 use crate::draws::DrawSource;
@@ -18,6 +21,10 @@ use crate::execution::is_plain_query;
 const QUERIES_MAX: usize = 1_000;
 /// A reservation holds for this multiple of the usual time to the commit.
 const HOLD_FACTOR: u64 = 10;
+/// The number of executions after which a query is no longer new, even if no journal has kept it.
+const TENTATIVE_EXECUTIONS: u8 = 64;
+/// The number of queries that are remembered as seen. All become new again if there are more.
+const SEEN_MAX: usize = 20_000;
 
 /// The evidence that a query needs a reservation, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +62,21 @@ struct Contested {
 #[derive(Debug, Default)]
 pub(crate) struct ContestedReads {
     queries: BTreeMap<i64, Contested>,
+    /// The number of further executions of each seen query that reserve tentatively.
+    seen: BTreeMap<i64, u8>,
+}
+
+/// Returns whether `prepared` reads tables only by their primary or unique keys.
+fn reads_by_key(prepared: &Prepared) -> bool {
+    let is_by_key = |scan: &TableScan| match &scan.access {
+        Access::Get { .. } => true,
+        Access::Index { index, spans, .. } => scan.table.indexes.get(*index).is_some_and(|index| {
+            index.unique && spans.iter().all(|span| span.lists_keys(index.columns.len()))
+        }),
+        _ => false,
+    };
+    matches!(prepared.plan, Plan::Point(_))
+        || prepared.scans().next().is_some() && prepared.scans().all(is_by_key)
 }
 
 /// Returns whether `step` of `journal` has locked a range. A `SKIP LOCKED` claim does not count,
@@ -77,6 +99,22 @@ impl ContestedReads {
         Some(Reservation { wait_ms, ..reservation })
     }
 
+    /// Counts an execution of `prepared`, and returns whether it should reserve tentatively.
+    #[inline]
+    pub(super) fn count_if_new(&mut self, prepared: &Prepared) -> bool {
+        if !is_plain_query(prepared) || prepared.query_id == 0 {
+            return false;
+        }
+        if self.seen.len() > SEEN_MAX {
+            self.seen.clear();
+        }
+        let first = || if reads_by_key(prepared) { TENTATIVE_EXECUTIONS } else { 0 };
+        let remaining = self.seen.entry(prepared.query_id).or_insert_with(first);
+        let is_new = *remaining > 0;
+        *remaining -= u8::from(is_new);
+        is_new
+    }
+
     /// Learns from the `journal` of a block that has ended at the time `now`, in microseconds since
     /// 2000-01-01 UTC. `writes` are the tables of a failed statement after its last step.
     #[inline]
@@ -86,6 +124,9 @@ impl ContestedReads {
             let (prepared, relations) = (&*step.prepared, &step.prepared.access.relations);
             let read = || TableFilter::of(&relations.reads);
             let is_query = prepared.columns.is_some() && is_plain_query(prepared);
+            if is_query && let Some(remaining) = self.seen.get_mut(&prepared.query_id) {
+                *remaining = 0;
+            }
             if is_query && !(read() & written_later).is_empty() {
                 self.learn(step, read() & written_later, Lesson::Write, now);
             } else if prepared.access.locking.strongest_lock.is_some()

@@ -24,7 +24,7 @@ pub(crate) mod journal;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableFilter};
+use basalt_base::{Reservation, SqlError, SqlResult, SqlState, TableFilter};
 use basalt_parser::SessionStmt;
 use basalt_pgwire::backend;
 use basalt_plan::copy;
@@ -163,14 +163,21 @@ impl<E: Engine> Session<E> {
         Attempt { journal, position }
     }
 
-    /// Makes `prepared` reserve its reads if that is its habit, or if it has had `replays`.
+    /// Makes `prepared` reserve its reads if that is its habit, if it has had `replays`, or if it
+    /// is new.
     #[inline]
     fn reserve(&self, prepared: Option<&Prepared>, replays: Option<&Replays>) {
         let Some(transaction) = &self.context.transaction else { return };
-        let contested = self.client.sessions.contested_reads.borrow();
+        let mut contested = self.client.sessions.contested_reads.borrow_mut();
         let learned = prepared.and_then(|prepared| contested.reservation(prepared));
         let reservation = match (learned, replays.and_then(|of| of.contention.reservation())) {
             (Some(learned), Some(earned)) => Some(learned.union(earned)),
+            // An implicit block sends no result before its end, so a conflict cannot fail it.
+            (None, None) => (self.client.sessions.limits.reserves_new_queries
+                && self.client.journal.is_recording()
+                && self.block.as_ref().is_some_and(|block| block.state == BlockState::Open)
+                && prepared.is_some_and(|prepared| contested.count_if_new(prepared)))
+            .then_some(Reservation::TENTATIVE),
             (learned, earned) => learned.or(earned),
         };
         transaction.reserve(reservation, &self.context);

@@ -21,6 +21,8 @@ pub(super) struct Held {
     pub(super) reads: ReadSet,
     /// The time for which the holder may be idle while another transaction waits.
     pub(super) hold: Duration,
+    /// Whether all of the reads were reserved [tentatively](basalt_base::Reservation::TENTATIVE).
+    pub(super) is_tentative: bool,
     /// The start of the first wait for this reservation, and that of the first wait of a writer.
     pub(super) awaited_since: Option<Mono>,
     pub(super) delays_writer_since: Option<Mono>,

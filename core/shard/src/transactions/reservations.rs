@@ -19,6 +19,7 @@
 //!
 //! A reservation lasts as long as its transaction if nothing waits for it. Otherwise it lapses once
 //! its holder has been idle for too long, and a second after it has begun to delay a writer.
+//! A [tentative](Reservation::TENTATIVE) one neither delays writers nor waits for them.
 //!
 //! **A reservation is only a hint: validation decides what commits.** Every wait therefore ends
 //! without an error, after its time limit or as soon as it is found to be part of a cycle. A scan
@@ -82,7 +83,7 @@ impl Transactions {
             return None;
         }
         let own = self.reservations.held.get(&id).filter(|own| now < self.lapses_at(id, own, now));
-        let (is_held, hold) = (own.is_some(), millis(terms.hold_ms.get()));
+        let (is_held, hold) = (own.is_some(), terms.hold());
         if may_wait
             && !own.is_some_and(|own| own.reads.overlaps(&wanted))
             && let Some(since) = self.waits_since(Some(Locker::for_statement(*progress)), now)
@@ -90,12 +91,13 @@ impl Transactions {
             let deadline = since + millis(terms.wait_ms);
             let queues_here = reads.scan_starts().all(|bucket| shard.ledger.owns(bucket));
             let reserved = queues_here.then(|| {
-                self.first_reservation(Some(id), now, deadline, |of| of.overlaps(&wanted))
+                self.first_reservation(Some(id), now, deadline, |of| of.reads.overlaps(&wanted))
             });
             let turn = reserved.flatten().or_else(|| {
                 // A stream of writers can keep a row locked for any length of time.
                 let until = deadline.min(since + hold.min(WRITE_DELAY_MAX));
-                let holder = (now < until).then(|| self.first_writer(shard, id, &wanted))??;
+                let must_wait = now < until && !terms.is_tentative();
+                let holder = must_wait.then(|| self.first_writer(shard, id, &wanted))??;
                 Some(Turn { holder, kind: TurnKind::ReadAfterWrite, until })
             });
             if turn.is_some() {
@@ -105,11 +107,12 @@ impl Transactions {
         }
         let own = self.reservations.held.entry(id).or_default();
         if !is_held {
-            *own = Held { reads: wanted, ..Held::default() };
+            *own = Held { reads: wanted, is_tentative: true, ..Held::default() };
         } else if own.reads.bytes() <= RESERVED_BYTES_MAX {
             own.reads.absorb(wanted);
         }
         own.hold = own.hold.max(hold);
+        own.is_tentative &= terms.is_tentative();
         None
     }
 
@@ -117,7 +120,9 @@ impl Transactions {
     /// `now` at the latest and its holder stays idle.
     fn lapses_at(&self, holder: TransactionId, held: &Held, now: Mono) -> Mono {
         let awaited_since = held.awaited_since.unwrap_or(now);
-        let last_contact = self.open.get(&holder).map_or(awaited_since, |open| open.last_contact);
+        // A long job that has merely looked at a row must not hold up the transactions that write it.
+        let active = self.open.get(&holder).filter(|_| !held.is_tentative);
+        let last_contact = active.map_or(awaited_since, |open| open.last_contact);
         let idle_until = awaited_since.max(last_contact) + held.hold;
         held.delays_writer_since.map_or(idle_until, |since| idle_until.min(since + WRITE_DELAY_MAX))
     }
@@ -147,10 +152,11 @@ impl Transactions {
             |reads: &ReadSet, write| reads.conflicts_with(&shard.store, write, Timestamp::MAX);
         let deadline = self.waits_since(writer, now)? + patience.min(WRITE_DELAY_MAX);
         let compared = || writes.iter().take(COMPARED_MAX);
-        let turn = self.first_reservation(id, now, deadline, |reads| {
-            compared().any(|write| {
-                is_in(reads, write) && !own.is_some_and(|own| is_in(&own.reads, write))
-            })
+        let turn = self.first_reservation(id, now, deadline, |held| {
+            !held.is_tentative
+                && compared().any(|write| {
+                    is_in(&held.reads, write) && !own.is_some_and(|own| is_in(&own.reads, write))
+                })
         })?;
         // The wait for a row lock comes first, because its timeout and its deadlocks must not be late.
         let is_locked = compared().any(|write| {
@@ -161,16 +167,16 @@ impl Transactions {
     }
 
     /// Returns the wait of the transaction `id`, until `deadline` at most, for the first reservation
-    /// whose reads `conflict`.
+    /// for which `conflict` returns `true`.
     fn first_reservation(
         &self,
         id: Option<TransactionId>,
         now: Mono,
         deadline: Mono,
-        conflict: impl Fn(&ReadSet) -> bool,
+        conflict: impl Fn(&Held) -> bool,
     ) -> Option<Turn> {
         self.reservations.held.iter().find_map(|(holder, held)| {
-            if Some(*holder) == id || !conflict(&held.reads) {
+            if Some(*holder) == id || !conflict(held) {
                 return None;
             }
             let until = self.lapses_at(*holder, held, now).min(deadline);

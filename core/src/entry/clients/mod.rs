@@ -157,6 +157,7 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
         message_bytes: state.env.config.limits.message,
         result_bytes: state.env.config.limits.statement_memory,
         replay_bytes: state.env.config.limits.replay_bytes,
+        reserves_new_queries: !state.env.config.limits.skips_tentative_reservations,
         retry_timeout: state.env.config.times.leader_wait_timeout,
         instance: Some(state.env.config.settings()),
         ..SessionLimits::default()

@@ -700,6 +700,7 @@ fn messages_about_conflicts_round_trip() {
         let kind = RequestKind::Shard { group: GroupId(1), request };
         round_trip(Body::Request(Request { id: 5, boot: None, kind }));
     }
+    round_trip_value(&basalt_base::Reservation::TENTATIVE);
     let sources =
         [DrawSource::Sequence(table), DrawSource::Random, DrawSource::Clock, DrawSource::Claim];
     round_trip_value(&sources.map(|source| Draw { source, value: -3 }).to_vec());
