@@ -47,7 +47,7 @@
 //! obtains its rows.
 
 pub mod budget;
-mod carried_values;
+pub mod carried_values;
 pub mod constraints;
 pub mod global_index;
 pub mod key_encoding;
@@ -132,6 +132,8 @@ pub struct ExecContext<'a> {
     /// The state of a subplan's execution that shares round trips with others, or `None` if reads
     /// wait for their rows.
     pub interleaving: Option<&'a operators::interleaving::Interleaving>,
+    /// The values that scans may abbreviate, or `None` outside the source of a command.
+    pub carried: Option<&'a carried_values::CarriedValues<'a>>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
     pub procedural: Option<&'a dyn procedural::ProceduralContext>,
 }
@@ -468,6 +470,7 @@ impl<'p> Execution<'p> {
             instrumentation: self.instrumentation.as_ref(),
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: None,
         }
     }
@@ -515,6 +518,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: None,
         };
         ready!(self.final_stages.advance(writes, &context))?;
@@ -604,10 +608,14 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: None,
         };
         let tag = match work {
             MainExec::Query { operator, rows, is_paged } => {
+                let carried = carried_values::CarriedValues::new(prepared);
+                let carried = prepared.access.carried.is_some().then_some(&carried);
+                let context = ExecContext { carried, ..context };
                 ready!(send_rows(operator, rows, *is_paged, &context, sink))?;
                 CommandTag::Select(*rows)
             }
@@ -711,6 +719,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: None,
         };
         match running {

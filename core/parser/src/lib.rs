@@ -66,6 +66,7 @@ mod normalize;
 mod parameterize;
 mod partition_clauses;
 mod picodata;
+pub mod plpgsql_lexer;
 mod plugin_ast;
 mod policy_ast;
 mod recursion_clauses;

@@ -46,6 +46,7 @@ mod arbiters;
 pub mod basis;
 mod bulk;
 mod call;
+pub mod carried;
 pub mod catalog;
 mod columns_read;
 pub mod copy;

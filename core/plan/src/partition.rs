@@ -154,6 +154,20 @@ impl Routing {
         &self.top.table
     }
 
+    /// Returns the columns of the routed table that determine the leaf of a row.
+    pub(crate) fn key_columns(&self) -> crate::carried::Columns {
+        let (mut columns, mut levels) = (crate::carried::Columns::new(), vec![&self.top]);
+        while let Some(level) = levels.pop() {
+            columns.extend(level.keys.iter().flat_map(Expr::columns));
+            for branch in &level.below {
+                if let Branch::Level(below) = branch {
+                    levels.push(below);
+                }
+            }
+        }
+        columns
+    }
+
     /// Returns the position of the leaf `table`, if it is one.
     pub fn position(&self, table: TableId) -> Option<usize> {
         self.leaves.iter().position(|leaf| leaf.table.id == table)

@@ -327,6 +327,10 @@ impl Prepared {
     pub fn internal(&self, plan: Plan, access: TableAccess) -> Prepared {
         let enforces_keys =
             matches!(&plan, Plan::Step(step) if matches!(**step, Step::ForeignKey(_)));
+        let carried = self.access.carried.as_ref().filter(|carried| {
+            let Plan::Step(step) = &plan else { return false };
+            matches!(&**step, Step::Write { table, .. } if table.table.id == carried.table)
+        });
         let mut internal = Prepared {
             text: self.text.clone(),
             query_id: 0,
@@ -338,7 +342,7 @@ impl Prepared {
             subqueries: Vec::new(),
             foreign_keys: self.foreign_keys.clone().filter(|_| enforces_keys),
             outer_params: 0,
-            access: TableAccess { is_internal: true, ..access },
+            access: TableAccess { is_internal: true, carried: carried.cloned(), ..access },
             catalog_version: self.catalog_version,
             style: self.style.clone(),
             search_path: self.search_path.clone(),

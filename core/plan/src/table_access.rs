@@ -46,6 +46,9 @@ pub struct TableAccess {
     /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
     /// [`distributed`](crate::Prepared::distributed) sets this.
     pub writes_at_owners: bool,
+    /// The carried columns of a procedural statement, of the part that finds its rows, and of the
+    /// steps that write them.
+    pub carried: Option<std::sync::Arc<crate::carried::CarriedPlan>>,
 }
 
 /// The tables and other catalog objects that a statement uses.

@@ -41,6 +41,7 @@ mod prepare;
 mod reserved_params;
 pub mod row_identifier;
 mod system_relation;
+mod trigger_use;
 mod write_source;
 
 pub use bind::BindContext;

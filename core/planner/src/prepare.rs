@@ -31,6 +31,7 @@ use crate::lazy;
 use crate::optimizer::{Estimator, rewrite};
 use crate::parts::{Parts, add_partitions};
 use crate::row_identifier::{orders_identifiers, unordered_identifiers};
+use crate::trigger_use::trigger_use;
 use crate::write_source::{prune_delete, prune_merge, prune_update};
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
@@ -449,7 +450,7 @@ impl<'a> Planner<'a> {
             let lazy =
                 self.parts.is_lazy.then(|| lazy::finish(&prepared, &mut parts, self.catalog));
             let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.parts.is_oversized);
-            let plan = ProceduralPlan {
+            let mut plan = ProceduralPlan {
                 parts,
                 tables,
                 is_row_by_row,
@@ -457,6 +458,9 @@ impl<'a> Planner<'a> {
                 lazy,
                 is_oversized,
             };
+            prepared.access.carried = plan.carry_values(&prepared, |table, trigger| {
+                trigger_use(table, trigger, self.catalog)
+            });
             prepared.procedural = Some(Arc::new(plan));
         }
         prepared

@@ -17,7 +17,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `lexer`, `parser`, `ast` | from the text of a body to a [`Program`] |
+//! | `parser`, `ast` | from the text of a body to a [`Program`] |
 //! | `interpreter`, `value`, `large_values` | running a program, and the memory of its variables |
 //! | `sql_runner`, `trace` | the database as a program sees it, and the call stack of errors |
 //! | `conditions` | the names of SQLSTATEs |
@@ -37,7 +37,6 @@ mod ast;
 mod conditions;
 mod interpreter;
 mod large_values;
-mod lexer;
 mod parser;
 mod sql_runner;
 mod trace;

@@ -107,6 +107,13 @@ impl RoutineContext<'_> {
         // The plans of a trigger function depend on the row type.
         let Routine { def, program, .. } =
             &*self.routine(call.trigger.function, call.table.id.0)?;
+        // A function that has been replaced since planning may use an abbreviated value.
+        let carried = self.frames.statements.last().and_then(|of| of.access.carried.as_deref());
+        if let Some(carried) = carried
+            && carried.functions.iter().any(|(oid, at)| *oid == def.oid && *at != def.version)
+        {
+            return Err(SqlError::table_changed());
+        }
         let outer = self.frames.current;
         let frame = Frame { triggers: outer.triggers + 1, owns_transaction: false, ..outer };
         self.enter(def, frame, |routine_context| program.call_trigger(routine_context, call))

@@ -298,6 +298,7 @@ impl RoutineContext<'_> {
                     instrumentation: None,
                     kept_tables: None,
                     interleaving: None,
+                    carried: None,
                     procedural: None,
                 };
                 rewrite.convert(row, &context, &mut writes)

@@ -265,6 +265,7 @@ impl TestDb {
                 instrumentation: None,
                 kept_tables: None,
                 interleaving: None,
+                carried: None,
                 procedural: None,
             };
             let mut operator = open(plan);

@@ -1,7 +1,7 @@
 //! Tests of the cost that a large value has for statements that do not use it.
 
 use super::golden::Session;
-use super::world::cluster_of;
+use super::world::{change_limits, cluster_of};
 use super::*;
 
 /// Each row has two values of 32,000 bytes, with a short one between them.
@@ -259,4 +259,86 @@ fn commit_beside_large_values_takes_one_entry() {
         assert_eq!(last(&session) - before, 1, "{sql}");
     }
     session.expect("select sum(views) || ' in ' || sum(length(a)) from d", "4 in 2000000");
+}
+
+/// Creates the table `d` with `options`, and one row whose value exceeds the memory of a statement.
+fn session_with_oversized_value(options: &str) -> Session {
+    let mut session = Session::new();
+    session.examine(&format!(
+        "create table d (id int primary key, slug text, a text, views int, seen int) {options};
+        insert into d values (1, 's', repeat('é', 500000), 0, 0);
+        create table s (id int primary key, n int);
+        insert into s values (1, 1), (2, 1)"
+    ));
+    change_limits(&mut session.world, |limits| limits.statement_memory = 512 << 10);
+    session
+}
+
+/// Asserts that the value of [`session_with_oversized_value`] is whole after `views` updates.
+fn assert_is_whole(session: &mut Session, views: usize) {
+    change_limits(&mut session.world, |limits| limits.statement_memory = 64 << 20);
+    let whole = "select views || ' views' from d where a = repeat('é', 500000)";
+    session.expect(whole, &format!("{views} views"));
+}
+
+#[test]
+fn joins_and_partitions_carry_large_values() {
+    let partitioned = "partition by range (id);
+        create table d1 (seen int, views int, a text, slug text, id int not null);
+        alter table d attach partition d1 default";
+    for options in ["; create unique index on d (slug)", partitioned] {
+        let mut session = session_with_oversized_value(options);
+        let updates = [
+            "update d set views = views + n from s where s.id = d.id",
+            "update d set views = views + n from s where s.n + 1 > d.seen and s.id < 2",
+            "update d set views = views + (select n from s where s.id = d.id)",
+            "update d set views = views + 1 where id in (select id from s)",
+            "update d set views = views + 1, slug = 'other' where id = 1",
+            "with u as (update d set views = views + 1 returning id)
+                update s set n = 1 where id in (select id from u)",
+            "merge into d using s on s.id = d.id when matched then update set views = views + n
+                when not matched then insert values (s.id, 'new', repeat('x', 97), 0, 0)",
+            "insert into d (id) values (1) on conflict (id) do update set views = d.views + 1",
+        ];
+        for sql in updates {
+            session.examine(sql);
+        }
+        assert_is_whole(&mut session, updates.len());
+        session.expect("select 'length ' || length(a) from d where id = 2", "length 97");
+        let compared = "update d set seen = 7 from s where length(a) = 500000 * n and s.id = 1";
+        assert_eq!(session.run(compared), "UPDATE 1");
+    }
+}
+
+#[test]
+fn trigger_gets_the_large_values_that_it_uses() {
+    let mut session = session_with_oversized_value("");
+    let define = |session: &mut Session, body: &str| {
+        session.examine(&format!(
+            "create or replace function f() returns trigger language plpgsql
+            as $$ declare r record; begin {body}; end $$"
+        ));
+    };
+    define(&mut session, "new.seen := old.seen + 1; return new");
+    session.examine("create trigger f before update on d for each row execute function f()");
+    let update = "update d set views = views + 1 where id = 1";
+    session.examine(update);
+    session.examine("update d set views = views + n from s where s.id = d.id");
+    assert_is_whole(&mut session, 2);
+    let uses = [
+        "new.seen := length(new.a); return new",
+        "new.seen := length(to_jsonb(old) ->> 'a'); return new",
+        "r := new; r.seen := length(r.a); return r",
+        "select * into r from d; r.seen := length(r.a); r.views := r.views + 1; return r",
+    ];
+    for body in uses {
+        define(&mut session, "new.seen := 0; return new");
+        session.examine(update);
+        define(&mut session, body);
+        session.examine(update);
+        session.expect("select 'seen ' || seen from d", "seen 500000");
+    }
+    define(&mut session, "new.id := 5; return new");
+    session.examine(update);
+    assert_is_whole(&mut session, 3 + 2 * uses.len());
 }

@@ -5,7 +5,6 @@ mod global;
 mod narrow;
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
@@ -31,7 +30,6 @@ use super::key_ranges::{PrefixedRange, ScannedKey};
 use super::nearest::{NearestScan, Progress};
 use super::ordered::Merge;
 use crate::ExecContext;
-use crate::carried_values::CarriedValues;
 use crate::operator::{
     BatchOutput, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
     full_batch_rows,
@@ -84,8 +82,6 @@ pub struct TableScanExec<'p> {
     global: Option<GlobalScan<'p>>,
     /// The rows that have yet to be fetched for the entries that were read.
     targets: VecDeque<RowLocation>,
-    /// The values to abbreviate, if the scan finds the rows that its statement changes.
-    carried: Option<Rc<CarriedValues<'p>>>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
@@ -189,13 +185,7 @@ impl<'p> TableScanExec<'p> {
             parses_documents: false,
             global: None,
             targets: VecDeque::new(),
-            carried: None,
         }
-    }
-
-    /// Creates the operator for the source of the command that has the `carried` values.
-    pub(crate) fn for_target(plan: &'p TableScan, carried: Rc<CarriedValues<'p>>) -> Self {
-        TableScanExec { carried: Some(carried), ..TableScanExec::new(plan, false) }
     }
 
     /// Reads, filters and projects the next batch and returns the result of calling `consume` on
@@ -323,7 +313,7 @@ impl<'p> TableScanExec<'p> {
         let mut rows = found.rows();
         let mut bytes: usize = rows.iter().map(|row| row.len()).sum();
         if bytes > rows.len() * LARGE_VALUE_BYTES
-            && let Some(narrowed) = narrow_rows(self.plan, local(&self.carried, context), &rows)
+            && let Some(narrowed) = narrow_rows(self.plan, &rows, context)
         {
             drop(rows);
             found = narrowed;
@@ -606,7 +596,6 @@ impl<'p> TableScanExec<'p> {
                         }
                         false => get_used_columns(
                             self.plan,
-                            local(&self.carried, context),
                             *bucket,
                             key,
                             context,
@@ -775,14 +764,6 @@ impl Operator for TableScanExec<'_> {
         self.to_skip = if is_skipped { count } else { 0 };
         Ok(is_skipped)
     }
-}
-
-/// Returns the `carried` values unless restoring them would cost a round trip.
-fn local<'c, 'p>(
-    carried: &'c Option<Rc<CarriedValues<'p>>>,
-    context: &ExecContext<'_>,
-) -> Option<&'c CarriedValues<'p>> {
-    carried.as_deref().filter(|_| !context.reader.is_remote())
 }
 
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the

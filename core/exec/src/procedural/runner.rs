@@ -83,6 +83,7 @@ impl Runner<'_, '_> {
             instrumentation: prepared.analyze.map(|_| &self.state.instrumentation),
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: Some(self),
         };
         context.drive(advance)

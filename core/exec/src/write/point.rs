@@ -74,18 +74,17 @@ impl<'p> Lookup<'p> {
     }
 
     /// Returns the stored row if it exists and passes the filter. Only the columns that the scan
-    /// uses can be read from it, and the `carried` values are abbreviated.
+    /// uses can be read from it, and its carried values are abbreviated.
     #[inline(always)]
     fn find(
         &self,
-        carried: Option<&CarriedValues<'_>>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<(RowLocation, Bytes)>> {
         let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
             return Ok(None);
         };
-        let Some(stored) = scan::get_used_columns(self.scan, carried, bucket, &key, context)?
+        let Some(stored) = scan::get_used_columns(self.scan, bucket, &key, context)?
         else {
             return Ok(None);
         };
@@ -283,6 +282,7 @@ impl<'p> PointStatement<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural,
         };
         self.run(&context, sink)
@@ -298,12 +298,12 @@ impl<'p> PointStatement<'p> {
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
         context.slice.charge_rows(1);
+        let carried = CarriedValues::new(self.prepared);
+        let context = &ExecContext { carried: Some(&carried), ..*context };
         match &self.command {
             Command::Insert(values, projection) => self.insert(values, *projection, context, sink),
             Command::Update(lookup, plan) => {
-                let carried = CarriedValues::new(self.prepared);
-                let found =
-                    lookup.find((!context.reader.is_remote()).then_some(&carried), context)?;
+                let found = lookup.find(context)?;
                 let mut outcome = self.update(found, lookup, plan, context, sink)?;
                 carried.restore(&mut outcome.writes, context)?;
                 Ok(outcome)
@@ -314,7 +314,9 @@ impl<'p> PointStatement<'p> {
                 Ok(ExecOutcome::without_writes(CommandTag::Select(count)))
             }
             Command::Step(change, read_after) => {
-                Ok(outcome(CommandTag::Select(0), self.step(change, *read_after, context)?))
+                let mut writes = self.step(change, *read_after, context)?;
+                carried.restore(&mut writes, context)?;
+                Ok(outcome(CommandTag::Select(0), writes))
             }
         }
     }
@@ -428,7 +430,10 @@ impl<'p> PointStatement<'p> {
         let may_have_changed = table.is_cold()
             || context.reader.is_remote()
             || context.reader.is_written_after(table, *bucket, key, 0)?;
-        if may_have_changed && !is_unchanged(self.rules, (&location, old), read_after, context)? {
+        let carried = self.prepared.access.carried.as_deref();
+        if may_have_changed
+            && !is_unchanged(self.rules, (&location, old), read_after, carried, context)?
+        {
             return Err(already_modified(change));
         }
         let Some(new) = change.new else { return Ok(vec![self.remove_row(location)]) };
@@ -445,7 +450,7 @@ impl<'p> PointStatement<'p> {
         if limit_value(*limit, context)? == 0 {
             return Ok(0);
         }
-        let Some(((bucket, key), stored)) = lookup.find(None, context)? else { return Ok(0) };
+        let Some(((bucket, key), stored)) = lookup.find(context)? else { return Ok(0) };
         let mut row = RowRef::new(self.rules.layout, &stored)?.project(&lookup.scan.columns)?;
         if let Some(locking) = *locking {
             context.reader.lock_row(self.rules.table, bucket, &key, locking)?;
@@ -462,8 +467,7 @@ impl<'p> PointStatement<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
-        let carried = CarriedValues::new(self.prepared);
-        let Some((location, stored)) = lookup.find(Some(&carried), context)? else {
+        let Some((location, stored)) = lookup.find(context)? else {
             return Ok(ExecOutcome::without_writes(CommandTag::Delete(0)));
         };
         let write = self.remove_row(location);

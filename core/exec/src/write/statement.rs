@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
-use basalt_plan::{ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Physical, Plan, Update};
+use basalt_plan::{ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Plan, Update};
 use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::TriggerEvent;
@@ -20,7 +20,6 @@ use super::row_rules::{RowRules, assign};
 use super::table_writer::{Insertion, KeyDependence, TableWriter, WriteMode};
 use crate::open::open;
 use crate::operator::{BatchOutput, ExecNode, Row, eval_exprs};
-use crate::operators::scan::TableScanExec;
 use crate::remote::prefetch::{self, Lookahead, announce_nextval};
 use crate::{CommandTag, ExecContext, RowSink, next_batch, next_encoded_batch};
 
@@ -118,22 +117,13 @@ impl<'p> DmlExec<'p> {
             }
             _ => None,
         };
-        let source = match source {
-            Physical::Scan(scan)
-                if !has_others && matches!(command, Command::Update(_) | Command::Delete) =>
-            {
-                let scan = TableScanExec::for_target(scan, writes.carried.clone());
-                ExecNode::new(source, Box::new(scan))
-            }
-            _ => open(source),
-        };
         Ok(Box::new(DmlExec {
             plan,
             command,
             phase: if prepared.procedural.is_some() { Phase::Begin } else { Phase::ChangeRows },
             writer: TableWriter::new(rules, policies, mode, writes),
             returning: returning.as_deref(),
-            source,
+            source: open(source),
             pending: Vec::new().into_iter(),
             encoded,
             lookahead: None,
@@ -223,6 +213,8 @@ impl<'p> DmlExec<'p> {
             self.encoded = self.builder_for_source(writes).map(Box::new);
         }
         let is_plain = matches!(self.command, Command::Insert | Command::Delete);
+        let carried = writes.carried.clone();
+        let context = &ExecContext { carried: Some(&*carried), ..*context };
         let batch = match &mut self.encoded {
             Some(rows) if writes.prepared.access.has_packed_rows => {
                 return Poll::Ready(Ok(rows.read_packed_batch(context)));

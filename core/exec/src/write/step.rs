@@ -5,8 +5,10 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::Prepared;
+use basalt_plan::carried::CarriedPlan;
 use basalt_plan::procedural::{ChangedTable, ConflictTarget, RowChange, Step};
 use basalt_types::Datum;
+use bytes::Bytes;
 
 use super::exclusion::ExclusionExec;
 use crate::remote::prefetch;
@@ -147,7 +149,12 @@ impl<'p> WriteExec<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
-        let (rules, set) = (self.rules, writes.sets.of(self.rules));
+        let carried = writes.prepared.access.carried.as_deref();
+        let (rules, read_after) = (self.rules, self.read_after);
+        let is_current = |old: &[Datum], context: &ExecContext<'_>| {
+            is_unchanged(rules, (&rules.locate(old)?, old), read_after, carried, context)
+        };
+        let set = writes.sets.of(rules);
         while let Some(RowChange { old, new }) = self.changes.get(self.written) {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
@@ -155,16 +162,14 @@ impl<'p> WriteExec<'p> {
             context.slice.charge_rows(2);
             if self.announced < self.compared && context.reader.is_remote() {
                 if let Some(old) = &self.changes[self.announced].old {
-                    prefetch::announce(context, |context| {
-                        is_unchanged(rules, (&rules.locate(old)?, old), self.read_after, context)
-                    });
+                    prefetch::announce(context, |context| is_current(old, context));
                 }
                 self.announced += 1;
                 continue;
             }
             let change = Change::new(old.as_deref(), new.as_deref());
             if let Some(old) = change.old.filter(|_| self.written < self.compared)
-                && !is_unchanged(rules, (&rules.locate(old)?, old), self.read_after, context)?
+                && !is_current(old, context)?
             {
                 return Poll::Ready(Err(already_modified(change)));
             }
@@ -184,20 +189,24 @@ pub(crate) fn is_unchanged(
     rules: RowRules<'_>,
     (location, old): (&RowLocation, &[Datum]),
     read_after: Option<u64>,
+    carried: Option<&CarriedPlan>,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     let Some(command_id) = read_after else {
         // No user code has written to the table. The read only tells the reader the row's bucket.
-        return Ok(context.reader.get(rules.table, location.0, &location.1)?.is_some());
+        let found = context.reader.get_with(rules.table, location.0, &location.1, &|_| Bytes::new());
+        return Ok(found?.is_some());
     };
     if context.reader.is_written_after(rules.table, location.0, &location.1, command_id)? {
         return Ok(false);
     }
     // The values reveal a write that was spilled. A row that was read through a partitioned table
-    // lacks the values of dropped indexes.
+    // lacks the values of dropped indexes, and carried values may be abbreviated.
+    let is_carried = |at: usize| carried.is_some_and(|carried| carried.columns.contains(&at));
     let encode = |row: &[Datum]| {
-        let kept = row.iter().zip(&rules.table.columns).map(|(value, column)| {
-            if column.hidden && column.nullable { Datum::Null } else { value.clone() }
+        let kept = row.iter().zip(&rules.table.columns).enumerate().map(|(at, (value, column))| {
+            let is_ignored = column.hidden && column.nullable || is_carried(at);
+            if is_ignored { Datum::Null } else { value.clone() }
         });
         let mut bytes = Vec::new();
         rules.layout.encode(&kept.collect::<Vec<_>>(), &mut bytes).map(|()| bytes)

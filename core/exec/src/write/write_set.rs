@@ -347,7 +347,8 @@ impl<'p> WriteSet<'p> {
         let read = |location: &RowLocation| match carried {
             Some(carried) if self.rows.get(location.0, &location.1).is_none() => {
                 let copy = |row: &[u8]| {
-                    Bytes::from(carried.abbreviate(row).unwrap_or_else(|| row.to_vec()))
+                    let abbreviated = carried.abbreviate_conflict(self.rules.table.id, row);
+                    Bytes::from(abbreviated.unwrap_or_else(|| row.to_vec()))
                 };
                 let stored =
                     context.reader.get_with(self.rules.table, location.0, &location.1, &copy)?;

@@ -1,11 +1,11 @@
 //! Parsing of branches, loops, `EXIT`, `CONTINUE` and `RETURN`.
 
+use basalt_parser::plpgsql_lexer::TokenKind;
 use basalt_base::{SqlResult, SqlState};
 use basalt_types::SqlType;
 
 use super::{Parser, ScopeKind};
 use crate::ast::{LoopKind, Query, Slot, Sql, StatementKind};
-use crate::lexer::TokenKind;
 
 /// The name of a statement in error reports, and the statement.
 pub type Named = (&'static str, StatementKind);

@@ -21,6 +21,7 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
+use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::VariableConflict;
 use basalt_types::SqlType;
@@ -32,7 +33,6 @@ use crate::ast::{
     Block, LabelId, Options, Program, Slot, Statement, StatementKind, TRIGGER_VARIABLES,
     TriggerVariable, TypeSpec, Variable,
 };
-use crate::lexer::{self, Token, TokenKind};
 
 /// The maximum nesting depth of statements.
 const DEPTH_MAX: usize = 200;
@@ -111,7 +111,7 @@ impl<'a> Parser<'a> {
         Ok(Parser {
             def,
             text: &def.query,
-            tokens: lexer::tokenize(&def.query)?,
+            tokens: plpgsql_lexer::tokenize(&def.query)?,
             at: 0,
             scopes: Vec::new(),
             variables: Vec::new(),

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use basalt_parser::plpgsql_lexer;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::{Parser, Scope, ScopeKind};
 use crate::ast::{LabelId, Reference, Selector, Slot, Sql, Target, TypeSpec};
-use crate::lexer;
 
 /// The first words of the statements that can have parameters.
 const PARAMETERIZED: [&str; 10] =
@@ -250,6 +250,6 @@ impl Parser<'_> {
         };
         let (prefix, start) = sql.origin;
         let within = error.fields.position.take().unwrap_or(0).saturating_sub(prefix as u32 + 1);
-        Err(error.at(lexer::position(self.text, start) + within))
+        Err(error.at(plpgsql_lexer::position(self.text, start) + within))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use basalt_parser::plpgsql_lexer::TokenKind;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::control::Named;
@@ -10,7 +11,6 @@ use crate::ast::{
     DIAGNOSTICS, Diagnostic, IntoClause, Query, Raise, Selector, Sql, Statement, StatementKind,
     Subscript, Target,
 };
-use crate::lexer::TokenKind;
 
 /// The words that end a list of statements.
 const LIST_ENDS: [&str; 6] = ["end", "else", "elsif", "elseif", "when", "exception"];

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
+use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::charge;
 
 use super::Parser;
-use crate::lexer::{self, Token, TokenKind};
 
 impl<'a> Parser<'a> {
     /// Returns the token at position `at`, or `End` if that is past the last one.
@@ -134,6 +134,6 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn positioned(&self, error: SqlError, at: usize) -> SqlError {
-        error.at(lexer::position(self.text, self.token(at).range.start))
+        error.at(plpgsql_lexer::position(self.text, self.token(at).range.start))
     }
 }

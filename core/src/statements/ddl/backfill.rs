@@ -388,6 +388,7 @@ impl ExecutionStep<'_> {
                     instrumentation: None,
                     kept_tables: None,
                     interleaving: None,
+                    carried: None,
                     procedural: None,
                 })
             })

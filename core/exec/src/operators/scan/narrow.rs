@@ -7,21 +7,21 @@ use basalt_types::row::parts::LARGE_VALUE_BYTES;
 use bytes::Bytes;
 
 use crate::ExecContext;
-use crate::carried_values::CarriedValues;
 use crate::vectorized::{RowCopies, ScannedRows};
 
 /// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
-/// if it has none. The scan of a statement's target abbreviates its `carried` values instead.
+/// if it has none. The scan of a statement's target abbreviates its carried values instead.
 #[inline]
 fn narrow_row(
     plan: &TableScan,
-    carried: Option<&CarriedValues<'_>>,
     row: &[u8],
+    context: &ExecContext<'_>,
 ) -> Option<Vec<u8>> {
     if row.len() <= LARGE_VALUE_BYTES {
         return None;
     }
-    if let Some(abbreviated) = carried.and_then(|carried| carried.abbreviate(row)) {
+    let carried = context.carried.filter(|_| !context.reader.is_remote());
+    if let Some(abbreviated) = carried.and_then(|carried| carried.abbreviate_scanned(plan, row)) {
         return Some(abbreviated);
     }
     let used = plan.columns_used();
@@ -32,10 +32,10 @@ fn narrow_row(
 /// Returns [narrowed](narrow_row) copies of `rows`, or `None` if that would not halve their size.
 pub(super) fn narrow_rows<'s>(
     plan: &TableScan,
-    carried: Option<&CarriedValues<'_>>,
     rows: &[&[u8]],
+    context: &ExecContext<'_>,
 ) -> Option<ScannedRows<'s>> {
-    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, carried, row)).collect();
+    let narrowed: Vec<_> = rows.iter().map(|row| narrow_row(plan, row, context)).collect();
     let copies = narrowed.iter().zip(rows).map(|(copy, row)| copy.as_deref().unwrap_or(row));
     let whole_bytes: usize = rows.iter().map(|row| row.len()).sum();
     let is_worthwhile = 2 * copies.clone().map(<[u8]>::len).sum::<usize>() <= whole_bytes;
@@ -47,13 +47,12 @@ pub(super) fn narrow_rows<'s>(
 #[inline]
 pub fn get_used_columns(
     plan: &TableScan,
-    carried: Option<&CarriedValues<'_>>,
     bucket: BucketId,
     key: &[u8],
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Bytes>> {
     let copy = |row: &[u8]| {
-        narrow_row(plan, carried, row).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from)
+        narrow_row(plan, row, context).map_or_else(|| Bytes::copy_from_slice(row), Bytes::from)
     };
     context.reader.get_with(&plan.table, bucket, key, &copy)
 }

@@ -67,6 +67,7 @@ impl InternalContext {
             instrumentation: None,
             kept_tables: None,
             interleaving: None,
+            carried: None,
             procedural: None,
         })
     }

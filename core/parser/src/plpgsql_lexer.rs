@@ -1,6 +1,6 @@
-//! Tokenization of a routine's body.
+//! Tokenization of the body of a PL/pgSQL routine.
 //!
-//! The parser copies embedded SQL from the body's text, so the lexer only has to find where tokens
+//! Its parser copies embedded SQL from the body's text, so the lexer only has to find where tokens
 //! begin and end. It differs from the SQL lexer in `..`, `:=`, `<<` and `>>`.
 
 use std::ops::Range;
