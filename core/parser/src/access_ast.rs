@@ -46,6 +46,20 @@ pub enum AccessStmt {
 }
 
 impl AccessStmt {
+    /// Returns the warning of a `GRANT` that leaves out one of the privileges that it lists.
+    pub fn warning(&self) -> Option<basalt_base::SqlError> {
+        let (AccessStmt::Privileges { grant, .. } | AccessStmt::DefaultPrivileges { grant, .. }) =
+            self
+        else {
+            return None;
+        };
+        (grant.lists_maintain && !grant.action.is_revoke).then(|| {
+            let state = basalt_base::SqlState::PrivilegeNotGranted;
+            basalt_base::SqlError::new(state, "not all privileges were granted")
+                .with_detail("The MAINTAIN privilege is not supported.")
+        })
+    }
+
     /// Returns the command tag.
     pub fn tag(&self) -> &'static str {
         match self {
@@ -134,6 +148,8 @@ pub struct MembershipStmt {
 pub struct GrantClause {
     pub action: GrantAction,
     pub privileges: PrivilegeList,
+    /// Whether the list also has `MAINTAIN`, which no role can be granted.
+    pub lists_maintain: bool,
     /// The roles that gain or lose the privileges. `PUBLIC` is the name `public`.
     pub grantees: Vec<RoleName>,
     pub granted_by: Option<RoleName>,

@@ -45,6 +45,7 @@ const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
 ];
 
 /// A privilege or role name after `GRANT` or `REVOKE`, with its column list.
+#[derive(Clone)]
 struct Item {
     word: String,
     columns: Vec<String>,
@@ -197,7 +198,16 @@ fn grant_clause(
     items: &[Item],
 ) -> SqlResult<GrantClause> {
     let Recipients { action, grantees, granted_by, .. } = recipients(cursor, action, grant_option)?;
-    Ok(GrantClause { action, privileges: privilege_list(items)?, grantees, granted_by })
+    // A dump of PostgreSQL 17 lists `MAINTAIN` with the other privileges of a role that has lost
+    // one of `ALL`. Refusing the statement would leave that role without any.
+    let is_maintain = |item: &Item| item.word == "maintain" && item.columns.is_empty();
+    let mut items = items.to_vec();
+    let lists_maintain = items.iter().any(is_maintain)
+        && items.iter().any(|item| !is_maintain(item))
+        && items.iter().all(|item| item.word != "all");
+    items.retain(|item| !(lists_maintain && is_maintain(item)));
+    let privileges = privilege_list(&items)?;
+    Ok(GrantClause { action, privileges, lists_maintain, grantees, granted_by })
 }
 
 /// The options that follow `WITH` in a `GRANT`.

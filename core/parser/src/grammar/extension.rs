@@ -8,6 +8,8 @@ use crate::token_cursor::Cursor;
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let stmt = if cursor.consume_keywords(&["CREATE", "EXTENSION"]) {
         create(cursor)?
+    } else if let Some(stmt) = create_language(cursor) {
+        stmt
     } else if cursor.consume_keywords(&["ALTER", "EXTENSION"]) {
         alter(cursor)?
     } else if cursor.consume_keywords(&["DROP", "EXTENSION"]) {
@@ -35,6 +37,20 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<ExtensionStmt> {
             return Ok(ExtensionStmt::Create { name, schema, version, if_not_exists });
         }
     }
+}
+
+/// Parses `CREATE [OR REPLACE] [PROCEDURAL] LANGUAGE plpgsql`, with which older schemas and dumps
+/// begin. As in PostgreSQL, it stands for `CREATE EXTENSION [IF NOT EXISTS]`.
+fn create_language(cursor: &mut Cursor<'_>) -> Option<ExtensionStmt> {
+    const FORMS: [&[&str]; 4] = [
+        &["CREATE", "LANGUAGE", "PLPGSQL"],
+        &["CREATE", "PROCEDURAL", "LANGUAGE", "PLPGSQL"],
+        &["CREATE", "OR", "REPLACE", "LANGUAGE", "PLPGSQL"],
+        &["CREATE", "OR", "REPLACE", "PROCEDURAL", "LANGUAGE", "PLPGSQL"],
+    ];
+    let form = FORMS.into_iter().find(|form| cursor.consume_keywords(form))?;
+    let (name, if_not_exists) = ("plpgsql".to_owned(), form.contains(&"REPLACE"));
+    Some(ExtensionStmt::Create { name, schema: None, version: None, if_not_exists })
 }
 
 fn alter(cursor: &mut Cursor<'_>) -> SqlResult<ExtensionStmt> {

@@ -160,6 +160,13 @@ pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     let verb =
         ["CREATE OR REPLACE", "CREATE", "ALTER", "DROP"].into_iter().find(|verb| is_next(verb))?;
     let object = OBJECTS.iter().find(|object| is_next(&format!("{verb} {object}")))?;
+    // PL/pgSQL is created as an extension.
+    if verb.starts_with("CREATE")
+        && ["LANGUAGE", "PROCEDURAL LANGUAGE"].contains(object)
+        && is_next(&format!("{verb} {object} PLPGSQL"))
+    {
+        return None;
+    }
     let object = object.trim_end_matches(" FOR").trim_end_matches(" IF");
     Some(format!("{} {object}", verb.trim_end_matches(" OR REPLACE")))
 }

@@ -237,7 +237,7 @@ impl Translator<'_> {
     }
 
     fn grant(&self, clause: &GrantClause) -> SqlResult<GrantSpec> {
-        let GrantClause { action, privileges, grantees, granted_by } = clause;
+        let GrantClause { action, privileges, grantees, granted_by, .. } = clause;
         if let Some(grantor) = granted_by
             && self.ring.catalog.users.require(&self.name(grantor))?.id != self.context.user
         {

@@ -583,10 +583,14 @@ impl State {
         };
         let ring =
             RingView::of(self.replicas.ring.as_ref(), call.context.database, Some(transaction))?;
-        match &*transaction.draft.borrow() {
+        let mut resolution = match &*transaction.draft.borrow() {
             Some(draft) => draft.resolve(&change),
             None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),
+        }?;
+        if let Plan::Access(stmt) = &call.prepared.plan {
+            resolution.notices.extend(stmt.warning());
         }
+        Ok(resolution)
     }
 
     /// Replaces the values in the partition bound of `request`, if it has one, with constants
