@@ -369,9 +369,8 @@ impl ProceduralPlan {
         let (table, (source, offset)) = (command.table, command.source?);
         let changed = self.table(table.id)?;
         // Updates that may take each other's keys are written as deletes and inserts.
-        let keeps_keys = |columns: &Columns| {
-            preserves_keys(table, columns.iter().map(|at| *at as ColumnIndex))
-        };
+        let keeps_keys =
+            |columns: &Columns| preserves_keys(table, columns.iter().map(|at| *at as ColumnIndex));
         if self.is_oversized
             || prepared.has_modifying_cte()
             || table.is_partitioned()

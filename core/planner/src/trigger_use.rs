@@ -25,9 +25,7 @@ pub fn trigger_use(
     }
     let tokens = tokenize(&function.query).ok()?;
     let is = |token: &Token, symbol: &str| &function.query[token.range.clone()] == symbol;
-    let is_keyword = |token: &Token, keyword: &str| {
-        matches!(&token.kind, TokenKind::Word(word) if word == keyword)
-    };
+    let is_keyword = |token: &Token, keyword: &str| matches!(&token.kind, TokenKind::Word(word) if word == keyword);
     let is_row = |token: &Token| matches!(token.name(), Some("new" | "old"));
     let (mut columns, mut rest) = (Columns::new(), &tokens[..]);
     loop {

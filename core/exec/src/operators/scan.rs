@@ -594,12 +594,7 @@ impl<'p> TableScanExec<'p> {
                         false if self.global.is_some() => {
                             context.reader.get(table, *bucket, key)?
                         }
-                        false => get_used_columns(
-                            self.plan,
-                            *bucket,
-                            key,
-                            context,
-                        )?,
+                        false => get_used_columns(self.plan, *bucket, key, context)?,
                     };
                     if let Some(row) = row {
                         found.add_shared(&row);

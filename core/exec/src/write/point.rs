@@ -76,16 +76,12 @@ impl<'p> Lookup<'p> {
     /// Returns the stored row if it exists and passes the filter. Only the columns that the scan
     /// uses can be read from it, and its carried values are abbreviated.
     #[inline(always)]
-    fn find(
-        &self,
-        context: &ExecContext<'_>,
-    ) -> SqlResult<Option<(RowLocation, Bytes)>> {
+    fn find(&self, context: &ExecContext<'_>) -> SqlResult<Option<(RowLocation, Bytes)>> {
         let TableScan { table, layout, filter, .. } = self.scan;
         let Some((bucket, key)) = scan::scalar_key(table, self.key, context)? else {
             return Ok(None);
         };
-        let Some(stored) = scan::get_used_columns(self.scan, bucket, &key, context)?
-        else {
+        let Some(stored) = scan::get_used_columns(self.scan, bucket, &key, context)? else {
             return Ok(None);
         };
         if let Some(filter) = filter

@@ -194,7 +194,8 @@ pub(crate) fn is_unchanged(
 ) -> SqlResult<bool> {
     let Some(command_id) = read_after else {
         // No user code has written to the table. The read only tells the reader the row's bucket.
-        let found = context.reader.get_with(rules.table, location.0, &location.1, &|_| Bytes::new());
+        let found =
+            context.reader.get_with(rules.table, location.0, &location.1, &|_| Bytes::new());
         return Ok(found?.is_some());
     };
     if context.reader.is_written_after(rules.table, location.0, &location.1, command_id)? {

@@ -1,7 +1,7 @@
 //! Parsing of branches, loops, `EXIT`, `CONTINUE` and `RETURN`.
 
-use basalt_parser::plpgsql_lexer::TokenKind;
 use basalt_base::{SqlResult, SqlState};
+use basalt_parser::plpgsql_lexer::TokenKind;
 use basalt_types::SqlType;
 
 use super::{Parser, ScopeKind};

@@ -21,9 +21,9 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
-use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::VariableConflict;
+use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 use basalt_types::SqlType;
 use basalt_types::function_def::{
     DomainRef, FunctionBody, FunctionDef, FunctionVolatility, ParameterMode,

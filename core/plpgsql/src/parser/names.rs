@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use basalt_parser::plpgsql_lexer;
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::plpgsql_lexer;
 
 use super::{Parser, Scope, ScopeKind};
 use crate::ast::{LabelId, Reference, Selector, Slot, Sql, Target, TypeSpec};

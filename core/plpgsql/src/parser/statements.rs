@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use basalt_parser::plpgsql_lexer::TokenKind;
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::plpgsql_lexer::TokenKind;
 
 use super::control::Named;
 use super::{DEPTH_MAX, Parser};

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::charge;
+use basalt_parser::plpgsql_lexer::{self, Token, TokenKind};
 
 use super::Parser;
 

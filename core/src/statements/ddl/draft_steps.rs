@@ -83,6 +83,20 @@ pub(super) fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
     }
 }
 
+/// Returns whether the replica sets have nothing to prepare or check for the changes that `ops`
+/// make to the table `old`, as for a comment, a new name or a column without a constraint.
+pub(super) fn keeps_storage(old: &TableDef, ops: &[SchemaOp]) -> bool {
+    let is_plain = |new: &TableDef| {
+        new.sequence().is_none()
+            && new.indexes == old.indexes
+            && new.global_indexes == old.global_indexes
+            && new.constraints == old.constraints
+            && new.partitioning == old.partitioning
+    };
+    let mut own = ops.iter().filter(|op| op.relation() == Some(old.id));
+    own.all(|op| matches!(op, SchemaOp::AlterTable(new) if is_plain(new)))
+}
+
 /// Returns the global indexes of `tables` to which the statement's `ops` have given empty storage,
 /// each with its table and the ID of its index table.
 pub(super) fn unfilled_global_indexes<'t>(

@@ -28,7 +28,9 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::backfill::RowAccess;
-use super::draft_steps::{lock_mode, reserve, unfilled_global_indexes, wait_deadline};
+use super::draft_steps::{
+    keeps_storage, lock_mode, reserve, unfilled_global_indexes, wait_deadline,
+};
 use super::message::SequenceOperation;
 use super::revocation::{self, Revocation};
 use super::roles_and_parameters::{AccessInputs, access_request};
@@ -467,7 +469,11 @@ async fn execute_resolved(
     let uncopied = tables.clone().filter(|table| !copied.tables.contains(&table.id));
     let unfilled = unfilled_global_indexes(uncopied, ops);
     let hidden = unfilled.iter().map(|(_, _, hidden)| *hidden);
-    let changed = stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id));
+    // A transaction without reads or writes has no state under the old definitions, so they can stay
+    // installed until a statement uses the table, or until the commit.
+    let is_idle = switch.is_none() && !transaction.has_read() && !transaction.has_written();
+    let prepared = stored.values().filter(|old| !(is_idle && keeps_storage(old, ops)));
+    let changed = prepared.map(|old| old.id).chain(sequences.iter().map(|(id, _)| *id));
     owners.install(changed.chain(hidden)).await?;
     for (sequence, SequenceValue { last, is_called }) in sequences {
         owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;

@@ -12,11 +12,7 @@ use crate::vectorized::{RowCopies, ScannedRows};
 /// Returns a copy of the stored `row` without the large values that `plan` does not use, or `None`
 /// if it has none. The scan of a statement's target abbreviates its carried values instead.
 #[inline]
-fn narrow_row(
-    plan: &TableScan,
-    row: &[u8],
-    context: &ExecContext<'_>,
-) -> Option<Vec<u8>> {
+fn narrow_row(plan: &TableScan, row: &[u8], context: &ExecContext<'_>) -> Option<Vec<u8>> {
     if row.len() <= LARGE_VALUE_BYTES {
         return None;
     }
