@@ -85,7 +85,7 @@ pub use write::foreign_keys::{
     CheckRun, ConstraintMode, ConstraintModes, ConstraintName, DeferredChecks, DeferredFkCheck,
     PendingChildren,
 };
-pub use write::point::{PointScratch, PointStatement, send_point_row};
+pub use write::point::{PointScratch, PointStatement, RowPlace, send_point_row};
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

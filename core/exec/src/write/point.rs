@@ -6,7 +6,7 @@
 //! and [foreign keys](ForeignKey) as in the rest of the pipeline. An update that changes no
 //! generated or referencing column copies the unchanged columns in their stored encoding.
 
-use basalt_base::{BucketId, SqlError, SqlResult};
+use basalt_base::{BucketId, SqlError, SqlResult, TierBuckets};
 use basalt_expr::context::NoRow;
 use basalt_expr::{ColumnSource, EvalContext, Expr};
 use basalt_plan::foreign_key::ForeignKeyPlan;
@@ -28,7 +28,7 @@ use super::step::{already_modified, is_unchanged};
 use super::unique_key::UniqueKey;
 use super::write_set::{Change, WriteSets, indexes_with_entries};
 use crate::carried_values::CarriedValues;
-use crate::key_encoding::{check_length, locate};
+use crate::key_encoding::{self, check_length, locate};
 use crate::operator::{eval_exprs, limit_value};
 use crate::operators::scan;
 use crate::{
@@ -49,6 +49,14 @@ pub struct PointStatement<'p> {
     returning: Option<&'p [Expr]>,
     /// The foreign keys that the statement affects. The row is the child in all of them.
     foreign_keys: Option<&'p ForeignKeyPlan>,
+}
+
+/// The place of a point statement's row, as far as it is known before the statement runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RowPlace {
+    Bucket(BucketId),
+    /// The row is new, and the replica set that inserts it chooses one of its own buckets.
+    AnyBucketOf(TierBuckets),
 }
 
 enum Command<'p> {
@@ -237,20 +245,59 @@ impl<'p> PointStatement<'p> {
         is_chosen.then_some(PointStatement { prepared, rules, command, returning, foreign_keys })
     }
 
-    /// Returns the bucket of the statement's row, if its key consists of constants and `params`.
-    pub fn bucket(&self, params: &[Datum]) -> Option<BucketId> {
-        let (Command::Update(lookup, _)
-        | Command::Delete(lookup)
-        | Command::Select(Selection { lookup, .. })) = &self.command
-        else {
-            return None;
-        };
+    /// Returns the place of the statement's row, if constants and `params` determine it and the
+    /// statement needs no other bucket.
+    pub fn place(&self, params: &[Datum]) -> Option<RowPlace> {
         if self.foreign_keys.is_some() {
             // The parents can be in other buckets.
             return None;
         }
+        let lookup = match &self.command {
+            Command::Insert(values, projection) => {
+                return self.place_of_new_row(values, *projection, params);
+            }
+            Command::Update(lookup, _)
+            | Command::Delete(lookup)
+            | Command::Select(Selection { lookup, .. }) => lookup,
+            Command::Step(..) => return None,
+        };
         let key = Some(lookup.key).filter(|key| is_literal_key(key, params.len()))?;
-        locate(self.rules.table, key, params, &mut Vec::new()).ok()?
+        locate(self.rules.table, key, params, &mut Vec::new()).ok()?.map(RowPlace::Bucket)
+    }
+
+    /// Implements [`PointStatement::place`] for the row that `projection` makes of `values`.
+    fn place_of_new_row(
+        &self,
+        values: &[Expr],
+        projection: Option<&[Expr]>,
+        params: &[Datum],
+    ) -> Option<RowPlace> {
+        let table = self.rules.table;
+        if table.has_global_indexes() || self.rules.checks.iter().any(|it| it.generates.is_some()) {
+            return None;
+        }
+        let columns = table.distribution_columns();
+        if let &[only] = columns
+            && self.rules.hidden_key() == Some(usize::from(only))
+        {
+            return Some(RowPlace::AnyBucketOf(table.buckets()));
+        }
+        let literal = |column: ColumnIndex| {
+            let mut value = &projection.unwrap_or(values)[usize::from(column)];
+            if let Expr::Column { index, .. } = value {
+                value = &values[*index];
+            }
+            match value {
+                Expr::Constant { value, .. } => Some(value),
+                Expr::Param { index, .. } => params.get(*index),
+                _ => None,
+            }
+        };
+        if columns.iter().any(|column| literal(*column).is_none_or(Datum::is_null)) {
+            return None;
+        }
+        let value_of = |column| literal(column).expect("each value has been checked");
+        key_encoding::bucket(table, value_of).ok().map(RowPlace::Bucket)
     }
 
     /// Executes the statement without an [`Execution`](crate::Execution), and sends its `RETURNING`

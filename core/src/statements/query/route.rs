@@ -4,7 +4,7 @@
 //! owns, and a misrouted statement fails there without side effects.
 //!
 //! If one replica set owns all data of the database, routing is trivial. A statement by primary
-//! key goes to the owner of the key's bucket. Any other statement is
+//! key, or an insert of one row, goes to the owner of the key's bucket. Any other statement is
 //! dry-run against an empty database that records the buckets accessed. The result is a lower
 //! bound, because real rows can lead to further buckets, and because the dry run stops at the first
 //! function call that has a side effect. `nextval` has none if its values were
@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 use basalt_base::{BucketId, GroupId, SqlResult, TableId, TierBuckets};
 use basalt_exec::key_encoding;
 use basalt_exec::{
-    Execution, Memory, NullSink, PointStatement, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
+    Execution, Memory, NullSink, PointStatement, Reader, RowPlace, ScanPosition, ScanRequest,
+    ScanSink, Slice,
 };
 use basalt_expr::Expr;
 use basalt_plan::catalog::VirtualTable;
@@ -113,12 +114,29 @@ fn route_without_dry_run(replicas: &Replicas, statement: &Statement<'_>) -> Opti
         // a sequence.
         return Some(Route::Several);
     }
-    let bucket = match &prepared.plan {
-        Plan::Point(plan) => point_bucket(plan, statement.params),
-        _ => PointStatement::of(prepared)?.bucket(statement.params),
+    let place = match &prepared.plan {
+        Plan::Point(plan) => RowPlace::Bucket(point_bucket(plan, statement.params)?),
+        _ => PointStatement::of(prepared)?.place(statement.params)?,
     };
-    let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
-    Some(Route::One(replicas.bucket_map.owner(bucket)))
+    let group = match place {
+        RowPlace::Bucket(BucketId::GLOBAL) => None,
+        RowPlace::Bucket(bucket) => Some(replicas.bucket_map.owner(bucket)),
+        RowPlace::AnyBucketOf(tier) => nearest_participant(replicas, statement)
+            .filter(|group| replicas.bucket_map.groups_in(tier).contains(group)),
+    };
+    group.map(Route::One)
+}
+
+/// Returns the replica set that is cheapest to reach among those that the transaction or batch of
+/// `statement` already involves.
+fn nearest_participant(replicas: &Replicas, statement: &Statement<'_>) -> Option<GroupId> {
+    statement.side_effects.batch_group.get().or_else(|| {
+        let (transaction, own) = (statement.context.transaction.as_ref()?, replicas.own_group());
+        if transaction.has_participant(own) {
+            return Some(own);
+        }
+        transaction.participants().last().map(|(group, _)| *group)
+    })
 }
 
 /// Returns the bucket of the row that `plan` looks up with `params`, without encoding its key.
@@ -325,12 +343,9 @@ impl State {
     }
 
     fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
-        let participants = statement.context.transaction.iter().flat_map(|own| own.participants());
-        let nearest =
-            participants.map(|(group, _)| group).max_by_key(|at| *at == self.replicas.own_group());
         let recorder = BucketRecorder {
             map: &self.replicas.bucket_map,
-            nearest: statement.side_effects.batch_group.get().or(nearest),
+            nearest: nearest_participant(&self.replicas, statement),
             access: RefCell::default(),
             missing_sequence: None,
         };
