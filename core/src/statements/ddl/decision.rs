@@ -21,8 +21,6 @@ use crate::transactions::txn::liveness::probe;
 
 /// The interval between checks for abandoned drafts, and the timeout of each probe.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which a commit checks whether the one before it has ended.
-const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of a draft's statements that its commit resolves per turn.
 const STEPS_PER_TURN: usize = 100;
 
@@ -42,17 +40,11 @@ async fn commit_in_turn(instance: &InstanceHandle, request: &CommitRequest) -> R
     let Some(term) = instance.borrow().replicas.ring_leader_term() else {
         return ResponseKind::NotLeader(None);
     };
-    loop {
-        let was_busy = instance
-            .borrow_mut()
-            .decisions
-            .get_mut(term)
-            .map(|decisions| std::mem::replace(&mut decisions.is_committing, true));
-        match was_busy {
-            None => return ResponseKind::NotLeader(None),
-            Some(true) => wait::pause_for(instance, QUEUE_POLL_INTERVAL).await,
-            Some(false) => break,
-        }
+    let is_busy = move |state: &State| state.decisions.get(term).is_some_and(|it| it.is_committing);
+    wait::while_blocked(instance, Mono::NEVER, is_busy).await;
+    match instance.borrow_mut().decisions.get_mut(term) {
+        Some(decisions) => decisions.is_committing = true,
+        None => return ResponseKind::NotLeader(None),
     }
     let response = commit(instance, term, request).await;
     if let Some(decisions) = instance.borrow_mut().decisions.get_mut(term) {

@@ -67,17 +67,12 @@ pub async fn apply_bucket_change(
         (index, shard.wait_committed(&state.env.spawner, index))
     };
     committed.await;
-    loop {
-        {
-            let state = instance.borrow();
-            let shard =
-                state.replicas.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
-            if shard.ok_or_else(transaction_lost)?.applied >= index {
-                return Ok(());
-            }
-        }
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    let is_applied = move |state: &State| {
+        let shard = state.replicas.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
+        shard.map(|shard| shard.applied >= index)
+    };
+    wait::while_blocked(instance, Mono::NEVER, move |state| is_applied(state) == Some(false)).await;
+    is_applied(&instance.borrow()).map(drop).ok_or_else(transaction_lost)
 }
 
 /// Tells the destination to take ownership, and then records the new owner in the ring.
@@ -126,11 +121,11 @@ pub async fn complete(
         announce(instance, RingEntry::SetBucketOwner { first, last, owner: to, source }).await?;
     }
     // Wait for the local bucket map, because it determines whether this step is repeated.
-    while instance.borrow().env.now.mono < deadline
-        && buckets.iter().any(|bucket| instance.borrow().replicas.bucket_map.owner(*bucket) == from)
-    {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    let buckets = buckets.to_vec();
+    let is_old = move |state: &State| {
+        buckets.iter().any(|bucket| state.replicas.bucket_map.owner(*bucket) == from)
+    };
+    wait::while_blocked(instance, deadline, is_old).await;
     Ok(())
 }
 

@@ -87,14 +87,13 @@ pub async fn drop_global_tables(instance: &InstanceHandle) -> SqlResult<()> {
 /// already to `to`. With a staler map, a migration could appear recorded in the ring before it is.
 async fn wait_for_map(instance: &InstanceHandle, buckets: &[BucketId], to: GroupId) {
     let deadline = instance.borrow().env.now.mono + STEP_TIMEOUT;
-    let is_old = |state: &State| {
+    let buckets = buckets.to_vec();
+    let is_old = move |state: &State| {
         let is_known =
             |owner| buckets.iter().all(|at| state.replicas.bucket_map.owners(*at).contains(&owner));
-        state.env.now.mono < deadline && !is_known(state.replicas.own_group()) && !is_known(to)
+        !is_known(state.replicas.own_group()) && !is_known(to)
     };
-    while is_old(&instance.borrow()) {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
+    wait::while_blocked(instance, deadline, is_old).await;
 }
 
 /// The reaction of a source to a request for a migration.
@@ -139,13 +138,10 @@ async fn request(
             }
         }
     };
-    let is_running = |state: &State| {
-        state.env.now.mono < deadline
-            && state.replicas.outbound_migration().is_some_and(|out| out.attempt == attempt)
+    let is_running = move |state: &State| {
+        state.replicas.outbound_migration().is_some_and(|out| out.attempt == attempt)
     };
-    while is_running(&instance.borrow()) {
-        wait::pause_for(instance, IDLE_POLL_INTERVAL).await;
-    }
+    wait::while_blocked(instance, deadline, is_running).await;
     Ok(())
 }
 

@@ -37,8 +37,8 @@ use basalt_base::{
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::RowOrder;
-use basalt_runtime::Completion;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
+use basalt_runtime::{Completion, Mono};
 use basalt_session::Interrupt;
 use basalt_shard::feed::{EntryBuilder, LoggedWrites, RowVersion};
 use basalt_shard::row_locks::{LockRequest, write_locks};
@@ -539,8 +539,9 @@ impl<'a> LargeCommit<'a> {
         }
         // A running task has one more piece of work now, and any other must be started.
         cold::spill::resume_idle(self.instance);
-        while self.instance.borrow().transactions.has_spill_task(id) {
-            wait::pause(self.instance).await;
+        let is_spilling = move |state: &State| state.transactions.has_spill_task(id);
+        while is_spilling(&self.instance.borrow()) {
+            wait::for_release(self.instance, Mono::NEVER, is_spilling).await;
             self.next_turn().await?;
         }
         self.next_turn().await?;
@@ -658,19 +659,20 @@ impl<'a> LargeCommit<'a> {
         loop {
             next_turn(self.instance).await;
             self.interrupt.check().map_err(LargeCommitError::Failed)?;
-            let (leads, may_write) = {
-                let state = self.instance.borrow();
-                let leads = |shard: &ShardReplica| shard.leader_term() == Some(self.term);
-                (
-                    state.replicas.shard.as_ref().is_some_and(leads),
-                    state.is_shard_leader() && !state.admission().is_log_full(),
-                )
+            let term = self.term;
+            let leads = move |state: &State| {
+                state.replicas.shard.as_ref().is_some_and(|shard| shard.leader_term() == Some(term))
             };
-            match (leads, may_write) {
-                (false, _) => return Err(LargeCommitError::LeadershipLost),
-                (true, true) => return Ok(()),
-                (true, false) => wait::pause(self.instance).await,
+            let is_blocked = move |state: &State| {
+                leads(state) && (!state.is_shard_leader() || state.admission().is_log_full())
+            };
+            if !leads(&self.instance.borrow()) {
+                return Err(LargeCommitError::LeadershipLost);
             }
+            if !is_blocked(&self.instance.borrow()) {
+                return Ok(());
+            }
+            wait::for_release(self.instance, Mono::NEVER, is_blocked).await;
         }
     }
 }
