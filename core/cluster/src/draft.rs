@@ -499,6 +499,12 @@ impl Draft {
         assert!(is_reserved, "a draft uses unreserved OIDs");
     }
 
+    /// Returns an ID for private storage that belongs to no relation, and ends with the draft.
+    /// Returns `None` if no reserved OID is left.
+    pub fn allocate_storage(&mut self) -> Option<TableId> {
+        self.oids.next().map(TableId)
+    }
+
     /// Applies a change that [`Draft::resolve`] has returned, as statement number `statement`.
     pub fn push(&mut self, statement: u64, resolution: &Resolution) -> SqlResult<()> {
         let Some(effect) = resolution.effect.clone() else { return Ok(()) };

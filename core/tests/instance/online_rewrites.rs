@@ -134,6 +134,116 @@ fn each_kind_of_change_keeps_the_writes_that_arrive_while_it_runs() {
 }
 
 #[test]
+fn values_that_cannot_be_computed_again_follow_the_writes() {
+    let functions = "create table offsets as select 1000 as n;
+        create function shifted(k int) returns int language plpgsql
+            as 'begin return k + (select n from offsets); end';
+        create function exists_in_t(key int) returns bool language plpgsql
+            as 'begin return exists (select from t where id = key) or key is not null; end'";
+    for (sets, table) in
+        [(3, "distributed by (id)"), (2, "using vinyl"), (2, "distributed globally")]
+    {
+        let (mut world, mut writes) = (cluster_with(sets, 1, table), 0);
+        world.expect(0, DDL, &[(functions, "CREATE FUNCTION")]);
+        change_limits(&mut world, |limits| limits.statement_memory = 1 << 20);
+        for change in [
+            "alter table t add token uuid unique default gen_random_uuid()",
+            "alter table t drop constraint t_pkey, add number serial primary key, add unique (id)",
+            "alter table t alter k type bigint using shifted(k) - 1000, add check (exists_in_t(id))",
+            "alter table t drop number, drop token, add primary key (id)",
+        ] {
+            let rows_changed = change_under_load(&mut world, change, &mut writes, |_| {});
+            world.assert_received(0, DDL, "ALTER TABLE");
+            assert!(rows_changed > 0, "{change} has met no write");
+            assert_intact(&mut world);
+        }
+    }
+}
+
+/// Starts `change`, and returns once it has copied the tables and waits for `IDLE` to commit.
+fn hold_change(world: &mut World, tables: &str, change: &str) {
+    world.expect(0, IDLE, &[(&format!("begin; lock {tables} in row exclusive mode"), "LOCK")]);
+    world.query(0, DDL, change);
+    world.run(Duration::from_secs(2));
+    let phase = progress(world).map(|of| of.phase);
+    assert_eq!(phase, Some(RewritePhase::WaitingForTransactions), "{change}");
+}
+
+#[test]
+fn foreign_key_on_converted_values_follows_the_writes_to_both_tables() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let setup = "create table parent (id numeric primary key) partition by hash (id);
+        create table child (id int primary key, parent numeric references parent);
+        create table parent_0 partition of parent for values with (modulus 2, remainder 0);
+        create table parent_1 partition of parent for values with (modulus 2, remainder 1);
+        insert into parent values (1), (1.2), (2.2), (3.2), (3);
+        insert into child values (1, 1.2), (2, 2.2)";
+    world.expect(0, DDL, &[(setup, "INSERT 0 2")]);
+    let round = "alter table child alter parent type numeric using round(parent)";
+    for (write, result) in [
+        ("select", "Key (parent)=(2) is not present"),
+        ("delete from child where id = 2; delete from parent where id = 1", "Key (parent)=(1) is"),
+        ("insert into parent values (1); insert into child values (4, 2.2)", "Key (parent)=(2) is"),
+        ("update child set parent = 3.2 where id = 4", "ALTER TABLE"),
+    ] {
+        hold_change(&mut world, "child", round);
+        world.expect(0, WRITER, &[(&format!("{write}; select 'written'"), "written")]);
+        world.expect(0, IDLE, &[("commit", "COMMIT")]);
+        world.run(Duration::from_secs(1));
+        world.assert_received(0, DDL, result);
+    }
+    assert_intact(&mut world);
+}
+
+#[test]
+fn deferrable_keys_and_exclusion_constraints_follow_the_writes() {
+    let mut world = cluster_with(2, 1, "distributed by (id)");
+    let exclude = "alter table t add exclude using gist (int4range(k, k + 1) with &&)";
+    for (change, violation) in [
+        ("alter table t add unique (k) deferrable", "Key (k)=(2) is duplicated"),
+        ("alter table t add z int unique, add unique (k), alter k set not null", "is duplicated"),
+        (exclude, "C23P01"),
+    ] {
+        for (write, result) in [("k = 2 where id = 1", violation), ("k = 1 where id = 1", "ALTER")]
+        {
+            hold_change(&mut world, "t", change);
+            world.expect(0, WRITER, &[(&format!("update t set {write}"), "UPDATE 1")]);
+            world.expect(0, IDLE, &[("commit", "COMMIT")]);
+            world.run(Duration::from_secs(1));
+            world.assert_received(0, DDL, result);
+        }
+        let drop = "alter table t drop constraint if exists t_k_key";
+        world.expect(0, DDL, &[(drop, "ALTER TABLE")]);
+        assert_intact(&mut world);
+    }
+}
+
+#[test]
+fn switch_does_not_scan_the_tables_of_a_foreign_key() {
+    let mut events = Vec::new();
+    for rows in [100, 3000] {
+        let mut world = cluster_with(2, 1, "distributed by (id)");
+        let setup = format!(
+            "create table child (id int primary key, parent int references t) distributed by (id);
+             insert into child select g, g % {ROWS} + 1 from generate_series(1, {rows}) g"
+        );
+        world.expect(0, DDL, &[(&setup, "INSERT")]);
+        world.query(0, DDL, "alter table child alter parent type bigint using parent + 0");
+        while progress(&world).is_none_or(|of| of.phase != RewritePhase::Switching) {
+            world.step();
+        }
+        let mut count = 0;
+        while !world.is_ready(0, DDL) {
+            world.step();
+            count += 1;
+        }
+        world.assert_received(0, DDL, "ALTER TABLE");
+        events.push(count);
+    }
+    assert!(events[1] < 3 * events[0] / 2, "{events:?}");
+}
+
+#[test]
 fn open_transaction_delays_the_switch_but_no_writer() {
     let mut world = cluster_with(2, 1, "distributed by (id)");
     let child = "create table child (id int primary key references t, n int)";
@@ -335,6 +445,8 @@ fn change_continues_after_a_failover_in_any_phase() {
         (RewritePhase::Copying, "create unique index on t (k)"),
         (RewritePhase::CatchingUp, "alter table t distributed by (id)"),
         (RewritePhase::Switching, "alter table t distributed by (tenant)"),
+        (RewritePhase::Copying, "alter table t add token uuid unique default gen_random_uuid()"),
+        (RewritePhase::CatchingUp, "alter table t add n serial unique deferrable"),
     ] {
         world.transfer_leadership(group, 1);
         let mut starts = std::collections::BTreeSet::new();

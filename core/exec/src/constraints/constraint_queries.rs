@@ -41,7 +41,90 @@ pub struct ViolationQueries {
     pub columns: Vec<ColumnIndex>,
 }
 
+/// The rows that [`Constraint::violators_query`] examines. The keys are its parameters.
+#[derive(Clone, Copy)]
+pub enum RowScope {
+    All,
+    /// The rows with this number of primary keys.
+    Keys(usize),
+    /// The rows that reference this number of keys of the parent table.
+    ParentKeys(usize),
+}
+
 impl Constraint {
+    /// Returns the constrained columns, in the order of their declaration.
+    fn columns(&self) -> Vec<ColumnIndex> {
+        match &self.kind {
+            ConstraintKind::Unique(index) | ConstraintKind::Exclusion(index) => {
+                index.written_columns().iter().map(|key| key.column).collect()
+            }
+            ConstraintKind::ForeignKey { key, .. } | ConstraintKind::Unreferenced { key, .. } => {
+                key.columns.clone()
+            }
+        }
+    }
+
+    /// Returns a query for at most `limit` rows of `scope` that violate a foreign key, an exclusion
+    /// constraint, or a deferrable key whose NULLs are distinct. Of two rows that conflict,
+    /// [`RowScope::All`] returns at least one.
+    pub fn violators_query(&self, scope: RowScope, limit: usize) -> String {
+        let columns = [self.columns(), self.table.primary_key.clone()].concat();
+        match &self.kind {
+            ConstraintKind::Unique(index) | ConstraintKind::Exclusion(index) => {
+                exclusion_query(&self.table, index, &columns, scope, limit)
+            }
+            ConstraintKind::ForeignKey { key, parent }
+            | ConstraintKind::Unreferenced { key, partition: parent } => {
+                let outputs = names(&self.table, &columns, "c").join(", ");
+                format!("SELECT {outputs} {} LIMIT {limit}", self.join_parent(key, parent, scope))
+            }
+        }
+    }
+
+    /// Returns the values of the primary key in a `row` of [`Constraint::violators_query`].
+    pub fn violator_key<'r>(&self, row: &'r [Datum]) -> &'r [Datum] {
+        &row[self.columns().len()..][..self.table.primary_key.len()]
+    }
+
+    /// Returns the error for a `row` of [`Constraint::violators_query`].
+    pub fn violator_error(&self, row: &[Datum]) -> SqlError {
+        let columns = self.columns();
+        let other = &row[columns.len() + self.table.primary_key.len()..];
+        self.violation(&columns, [&row[..columns.len()], other].concat())
+    }
+
+    /// Returns the `FROM` and `WHERE` clauses for the rows `c` of `scope` that violate `key`.
+    fn join_parent(&self, key: &ForeignKeyDef, parent: &TableDef, scope: RowScope) -> String {
+        let own = names(&self.table, &key.columns, "c");
+        let references = |other: &[String]| {
+            let pairs = (0..own.len()).map(|at| {
+                let child = self.table.columns[usize::from(key.columns[at])].ty;
+                let parent = parent.columns[usize::from(key.referenced[at])].ty;
+                let (cast, equals) =
+                    (comparison_cast(child, parent), stored_name::operator("=", parent));
+                format!("{}{cast} {equals} {}", own[at], other[at])
+            });
+            pairs.collect::<Vec<_>>().join(" AND ")
+        };
+        let children = match scope {
+            RowScope::ParentKeys(count) => {
+                let (keys, values) = parameter_rows(count, own.len());
+                format!("{keys} JOIN {} c ON {}", relation(&self.table), references(&values))
+            }
+            _ => rows_of(&self.table, "c", scope),
+        };
+        let conditions = not_null_conditions(&self.table, &key.columns, "c");
+        let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
+        let [is_null, is_not_null] = null_tests(parent, key.referenced[0], "p");
+        let needs_parent = matches!(self.kind, ConstraintKind::ForeignKey { .. });
+        let test = if needs_parent { is_null } else { is_not_null };
+        format!(
+            "FROM {children} LEFT JOIN {} p ON {} WHERE ({conditions}) AND {test}",
+            relation(parent),
+            references(&names(parent, &key.referenced, "p")),
+        )
+    }
+
     /// Returns the error for a row found by [`Self::query`]. `values` are the row's values in
     /// `columns`.
     pub fn violation(&self, columns: &[ColumnIndex], values: Vec<Datum>) -> SqlError {
@@ -77,7 +160,8 @@ impl Constraint {
         let table = relation(&self.table);
         match &self.kind {
             ConstraintKind::Exclusion(index) => {
-                let (first, columns) = exclusion_query(&self.table, index);
+                let columns = self.columns();
+                let first = exclusion_query(&self.table, index, &columns, RowScope::All, 1);
                 ViolationQueries { count: None, first, columns }
             }
             ConstraintKind::Unique(index) => {
@@ -102,25 +186,8 @@ impl Constraint {
             }
             ConstraintKind::ForeignKey { key, parent }
             | ConstraintKind::Unreferenced { key, partition: parent } => {
-                let needs_parent = matches!(self.kind, ConstraintKind::ForeignKey { .. });
                 let own = names(&self.table, &key.columns, "c");
-                let other = names(parent, &key.referenced, "p");
-                let pairs = (0..own.len()).map(|at| {
-                    let child = self.table.columns[usize::from(key.columns[at])].ty;
-                    let parent = parent.columns[usize::from(key.referenced[at])].ty;
-                    let (cast, equals) =
-                        (comparison_cast(child, parent), stored_name::operator("=", parent));
-                    format!("{}{cast} {equals} {}", own[at], other[at])
-                });
-                let pairs = pairs.collect::<Vec<_>>().join(" AND ");
-                let conditions = not_null_conditions(&self.table, &key.columns, "c");
-                let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
-                let [is_null, is_not_null] = null_tests(parent, key.referenced[0], "p");
-                let test = if needs_parent { is_null } else { is_not_null };
-                let rows = format!(
-                    "FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {test}",
-                    relation(parent),
-                );
+                let rows = self.join_parent(key, parent, RowScope::All);
                 ViolationQueries {
                     count: Some(format!("SELECT count(*) {rows}")),
                     first: format!("SELECT {} {rows} LIMIT 1", own.join(", ")),
@@ -131,33 +198,67 @@ impl Constraint {
     }
 }
 
-/// Returns SQL that selects the constrained columns of two conflicting rows, and those columns.
-fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnIndex>) {
-    let columns: Vec<ColumnIndex> = index.written_columns().iter().map(|key| key.column).collect();
-    if let Some(sql) = neighbor_query(table, index, &columns) {
-        return (sql, columns);
+/// Returns a `FROM` item with `count` rows of `width` parameters each, and its columns.
+fn parameter_rows(count: usize, width: usize) -> (String, Vec<String>) {
+    let row = |row: usize| {
+        let parameters = (1..=width).map(|at| format!("${}", row * width + at));
+        format!("({})", Vec::from_iter(parameters).join(", "))
+    };
+    let rows = Vec::from_iter((0..count).map(row)).join(", ");
+    (format!("(VALUES {rows}) v"), (1..=width).map(|at| format!("v.column{at}")).collect())
+}
+
+/// Returns a `FROM` item with the rows of `table` under `alias`. Only [`RowScope::Keys`] restricts
+/// them.
+fn rows_of(table: &TableDef, alias: &str, scope: RowScope) -> String {
+    let rows = format!("{} {alias}", relation(table));
+    let RowScope::Keys(count) = scope else { return rows };
+    let (keys, values) = parameter_rows(count, table.primary_key.len());
+    let own = names(table, &table.primary_key, alias);
+    let pairs = table.primary_key.iter().enumerate().map(|(at, column)| {
+        let equals = stored_name::operator("=", table.columns[usize::from(*column)].ty);
+        format!("{} {equals} {}", own[at], values[at])
+    });
+    format!("{keys} JOIN {rows} ON {}", Vec::from_iter(pairs).join(" AND "))
+}
+
+/// Returns SQL that selects `columns` of a row of `scope`, and of a row that conflicts with it, for
+/// at most `limit` pairs. `columns` must begin with the constrained ones.
+fn exclusion_query(
+    table: &TableDef,
+    index: &IndexDef,
+    columns: &[ColumnIndex],
+    scope: RowScope,
+    limit: usize,
+) -> String {
+    let has_all_rows = matches!(scope, RowScope::All);
+    if let Some(sql) = neighbor_query(table, index, columns).filter(|_| has_all_rows) {
+        return format!("{sql} LIMIT {limit}");
     }
     let both = |columns: &[ColumnIndex]| ["a", "b"].map(|alias| names(table, columns, alias));
-    let ([first, second], [first_key, second_key]) = (both(&columns), both(&table.primary_key));
+    let ([first, second], [first_key, second_key]) = (both(columns), both(&table.primary_key));
     let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements).enumerate();
     let conflicts = elements.map(|(at, of)| {
         let ty = table.columns[usize::from(columns[at])].ty;
         format!("{} {} {}", first[at], stored_name::operator(&of.operator, ty), second[at])
     });
-    let are_distinct = format!("ROW({}) < ROW({})", first_key.join(", "), second_key.join(", "));
+    let differs = if has_all_rows { "<" } else { "<>" };
+    let are_distinct =
+        format!("ROW({}) {differs} ROW({})", first_key.join(", "), second_key.join(", "));
     let are_indexed = both(index.predicate().as_slice()).concat();
     let conditions: Vec<String> = conflicts.chain(are_indexed).chain([are_distinct]).collect();
-    let (outputs, table) = ([first, second].concat().join(", "), relation(table));
-    let sql = format!(
-        "SELECT {outputs} FROM {table} a, {table} b WHERE {} LIMIT 1",
+    format!(
+        "SELECT {} FROM {}, {} b WHERE {} LIMIT {limit}",
+        [first, second].concat().join(", "),
+        rows_of(table, "a", scope),
+        relation(table),
         conditions.join(" AND ")
-    );
-    (sql, columns)
+    )
 }
 
 /// Returns SQL with the result of [`exclusion_query`] that sorts the rows instead of comparing all
-/// pairs. Returns `None` unless the constraint tests one range for an overlap, and all other
-/// `columns` for equality.
+/// pairs, and has no limit. Returns `None` unless the constraint tests one range for an overlap, and
+/// all its other columns for equality.
 ///
 /// If any two ranges overlap, then so do two that are neighbors in the order of their lower bounds.
 fn neighbor_query(table: &TableDef, index: &IndexDef, columns: &[ColumnIndex]) -> Option<String> {
@@ -184,7 +285,7 @@ fn neighbor_query(table: &TableDef, index: &IndexDef, columns: &[ColumnIndex]) -
     let outputs: Vec<String> = outputs.map(|(at, value)| format!("{value} AS c{at}")).collect();
     Some(format!(
         "SELECT * FROM (SELECT {} FROM {} a WHERE {conditions} \
-         WINDOW w AS ({partition} ORDER BY {})) s WHERE c{range} {} c{} LIMIT 1",
+         WINDOW w AS ({partition} ORDER BY {})) s WHERE c{range} {} c{}",
         outputs.join(", "),
         relation(table),
         own[range],

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::HIDDEN_KEY_COLUMN;
-use basalt_expr::function::Body;
-use basalt_expr::{Expr, Volatility};
+use basalt_expr::Expr;
 use basalt_plan::{RowCheckStep, layout_of};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, TableDef, TableRef};
@@ -112,22 +111,6 @@ impl TableRewrite {
     pub fn depends_on_order(&self) -> bool {
         !self.sequence_columns.is_empty()
             || self.columns.iter().any(|expr| expr.calls_user_code() || expr.has_side_effects())
-    }
-
-    /// Returns whether converting a row again has no effects and gives the same row, apart from its
-    /// [version](basalt_types::schema::ColumnDef::ROW_VERSION).
-    pub fn is_repeatable(&self) -> bool {
-        // Generated columns and index expressions call only immutable functions.
-        let constraints = self.checks.iter().filter(|check| check.generates.is_none());
-        let mut values = self.columns.iter().chain(constraints.map(|check| &check.condition));
-        // A stable function of a user can read tables, which other transactions change.
-        let may_vary = |value: &Expr| {
-            value.has_call(|function| match function.body {
-                Body::User(_) => function.volatility != Volatility::Immutable,
-                _ => function.volatility == Volatility::Volatile,
-            })
-        };
-        self.sequence_columns.is_empty() && !values.any(may_vary)
     }
 
     /// Returns whether the rows are only validated, and keep their storage.

@@ -120,22 +120,50 @@ async fn for_each_page_by_key(
     access: RowAccess,
     mut visit: impl AsyncFnMut(&[Bytes]) -> SqlResult<()>,
 ) -> SqlResult<()> {
-    let (instance, mut sorter) = (owners.instance, RowSorter::new(table));
-    let memory = &instance.borrow().env.statement_memory(&call.context.memory);
-    let step = ExecutionStep { instance, call, time, memory };
-    let add = async |rows: &[Bytes]| {
+    let mut sorter = KeySorter::new(owners.instance, call, time, table);
+    for_each_page(owners, table, access, async |rows: &[Bytes]| sorter.add(rows).await).await?;
+    while let Some(rows) = sorter.next_page().await? {
+        visit(&rows).await?;
+    }
+    Ok(())
+}
+
+/// A [`RowSorter`] that runs in time slices, with the memory of a statement.
+pub struct KeySorter<'a> {
+    instance: &'a InstanceHandle,
+    call: &'a Call<'a>,
+    time: i64,
+    sorter: RowSorter,
+    memory: Memory,
+}
+
+impl<'a> KeySorter<'a> {
+    /// Creates a sorter for rows of `table`, for the statement of `call`, which began at `time`.
+    pub fn new(
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        time: i64,
+        table: &TableDef,
+    ) -> KeySorter<'a> {
+        let memory = instance.borrow().env.statement_memory(&call.context.memory);
+        KeySorter { instance, call, time, sorter: RowSorter::new(table), memory }
+    }
+
+    pub async fn add(&mut self, rows: &[Bytes]) -> SqlResult<()> {
+        let KeySorter { instance, call, time, ref mut sorter, ref memory } = *self;
+        let step = ExecutionStep { instance, call, time, memory };
         step.run(&Slice::new(SLICE_ROWS), |context| sorter.add(rows, context)).await
-    };
-    for_each_page(owners, table, access, add).await?;
-    loop {
+    }
+
+    /// Returns the next rows in a new turn, or `None` after the last.
+    pub async fn next_page(&mut self) -> SqlResult<Option<Vec<Bytes>>> {
+        let KeySorter { instance, call, time, ref mut sorter, ref memory } = *self;
+        let step = ExecutionStep { instance, call, time, memory };
         wait::next_turn(instance).await;
         call.interrupt.check()?;
         let rows = step.run(&Slice::new(SLICE_ROWS), |context| sorter.next_page(context)).await?;
-        if rows.is_empty() {
-            return Ok(());
-        }
         wait::next_turn(instance).await;
-        visit(&rows).await?;
+        Ok((!rows.is_empty()).then_some(rows))
     }
 }
 
@@ -268,10 +296,7 @@ pub fn plan_rewrite(
     spec: &BackfillSpec,
     ops: &[SchemaOp],
 ) -> SqlResult<TableRewrite> {
-    let columns = spec.columns.iter().map(|column| Expr::from_bytes(column.clone()));
-    let columns = columns.collect::<Result<Vec<Expr>, _>>();
-    let columns = columns.map_err(|error| SqlError::internal(error.to_string()))?;
-    let mut rewrite = TableRewrite::new(old, into, columns, &spec.converted)?;
+    let mut rewrite = TableRewrite::new(old, into, new_values(spec)?, &spec.converted)?;
     for (column, id) in &spec.sequences {
         let sequence = ops.iter().filter_map(SchemaOp::new_definition).find(|def| def.id == *id);
         let found =
@@ -285,6 +310,12 @@ pub fn plan_rewrite(
         });
     }
     Ok(rewrite)
+}
+
+/// Returns the expression over the old row for each column of the new row of `spec`.
+pub fn new_values(spec: &BackfillSpec) -> SqlResult<Vec<Expr>> {
+    let columns = spec.columns.iter().map(|column| Expr::from_bytes(column.clone()));
+    columns.collect::<Result<_, _>>().map_err(|error| SqlError::internal(error.to_string()))
 }
 
 /// Reads the page of `table` on `group` that follows the position `after`.
@@ -500,40 +531,50 @@ pub async fn validate_key(
     key: &Constraint,
 ) -> SqlResult<()> {
     let ViolationQueries { count, first, columns } = key.queries();
+    let last_row = async |sql: &str| {
+        let query = CheckQuery { sql, ..CheckQuery::default() };
+        query_as_superuser(owners, context, query).await.map(|mut rows| rows.pop())
+    };
     if let Some(count) = count
-        && query_as_superuser(owners, context, &count).await? == Some(vec![Datum::Int8(0)])
+        && last_row(&count).await? == Some(vec![Datum::Int8(0)])
     {
         return Ok(());
     }
-    let violation = query_as_superuser(owners, context, &first).await?;
-    violation.map_or(Ok(()), |values| Err(key.violation(&columns, values)))
+    last_row(&first).await?.map_or(Ok(()), |values| Err(key.violation(&columns, values)))
 }
 
-/// Runs `sql` in the transaction of `context`, and returns its last row.
-async fn query_as_superuser(
+/// A query that checks a constraint.
+#[derive(Clone, Copy, Default)]
+pub struct CheckQuery<'a> {
+    pub sql: &'a str,
+    /// The types of `params`.
+    pub types: &'a [SqlType],
+    pub params: &'a [Datum],
+    /// The tables whose definitions the caller has installed itself.
+    pub installed: &'a [TableId],
+}
+
+/// Runs `query` in the transaction of `context`, and returns its rows.
+pub async fn query_as_superuser(
     owners: Owners<'_>,
     context: &SessionContext,
-    sql: &str,
-) -> SqlResult<Option<Vec<Datum>>> {
+    query: CheckQuery<'_>,
+) -> SqlResult<Vec<Vec<Datum>>> {
+    let CheckQuery { sql, types, params, installed } = query;
     // Only `pg_catalog` is searched, so that no user's function runs as the superuser.
     let search_path = Arc::new([]);
     let context = SessionContext { user: ADMIN, superuser: true, search_path, ..context.clone() };
-    let prepared = owners.instance.borrow_mut().prepare(&context, sql, &[])?;
-    let tables: Vec<TableId> = prepared.access.tables().collect();
+    let prepared = owners.instance.borrow_mut().prepare(&context, sql, types)?;
+    let tables = Vec::from_iter(prepared.access.tables().filter(|id| !installed.contains(id)));
     if owners.transaction.has_draft() {
         owners.install(tables).await?;
     }
     let side_effects = &SideEffects::default();
-    let statement = Statement {
-        prepared: &prepared,
-        params: &[],
-        context: &context,
-        side_effects,
-        receipt: None,
-    };
+    let statement =
+        Statement { prepared: &prepared, params, context: &context, side_effects, receipt: None };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(owners.instance, statement, owners.interrupt, &mut rows).await?;
-    Ok(rows.pop())
+    Ok(rows)
 }
 
 /// Like [`validate_key`], but reads the committed rows in a transaction of its own.

@@ -46,7 +46,7 @@ pub enum DraftRequest {
     /// those.
     Patch { transaction: TransactionProgress, writes: WriteBlock },
     /// Reads a committed table for an online change.
-    Source { transaction: TransactionProgress, request: SourceRequest },
+    Source { transaction: TransactionProgress, request: Box<SourceRequest> },
     /// Advances or sets a sequence that the draft has created or altered.
     Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
     /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps
@@ -89,8 +89,14 @@ pub enum SourceRequest {
     /// Reads the page of the current snapshot that follows `after`.
     Rows { table: TableId, after: Option<RowPosition> },
     /// Reads both versions of the next rows after `after` that were written between the last two
-    /// snapshots. Omits the rows after `until`, unless that is `None`.
-    Changes { table: TableId, after: Option<RowPosition>, until: Option<RowPosition> },
+    /// snapshots. Omits the rows after `until`, unless that is `None`. Also reads the row of the
+    /// private table `memo` that has the key of each old version.
+    Changes {
+        table: TableId,
+        after: Option<RowPosition>,
+        until: Option<RowPosition>,
+        memo: Option<TableId>,
+    },
 }
 
 /// The result of a [`SourceRequest`] or of a patch. Each fills only the fields that concern it.
@@ -104,6 +110,8 @@ pub struct OnlineReport {
     /// The encoded rows in the current snapshot, and the changed ones in the previous snapshot.
     pub rows: Vec<Bytes>,
     pub old_rows: Vec<Bytes>,
+    /// The row of the memo for each of `old_rows`.
+    pub memo_rows: Vec<Bytes>,
     /// The position that the next page follows, or `None` if this page is the last.
     pub next: Option<RowPosition>,
     /// The ascending positions in a patch of the rows whose keys are taken.
@@ -199,7 +207,7 @@ wire_enum!(SourceRequest {
     0 = Measure { tables },
     1 = Advance { table, round, opened_at },
     2 = Rows { table, after },
-    3 = Changes { table, after, until },
+    3 = Changes { table, after, until, memo },
     4 = OwnWrites { tables },
     5 = Resume { table, position },
     6 = LastPatch { tables },
@@ -213,6 +221,7 @@ wire_struct!(OnlineReport {
     snapshot,
     rows,
     old_rows,
+    memo_rows,
     next,
     duplicates,
     patched,

@@ -464,6 +464,7 @@ async fn execute_resolved(
         let change = online::Change { ops, old_tables: &stored, catalog: &catalog };
         copied = Box::pin(online::run(owners, call, change, switch)).await?;
         warnings.append(&mut copied.warnings);
+        sequences.append(&mut copied.sequences);
     }
     let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
     let uncopied = tables.clone().filter(|table| !copied.tables.contains(&table.id));

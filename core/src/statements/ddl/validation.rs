@@ -54,7 +54,23 @@ pub async fn read_separately<T>(
     instance: &InstanceHandle,
     read: impl AsyncFnOnce(&Rc<Transaction>) -> SqlResult<T>,
 ) -> SqlResult<T> {
-    let transaction = instance.borrow_mut().begin_transaction();
+    let began = instance.borrow().env.now.wall.since_2000();
+    read_separately_as_of(instance, began, read).await
+}
+
+/// Like [`read_separately`], in a transaction for which `now()` returns `began`.
+pub async fn read_separately_as_of<T>(
+    instance: &InstanceHandle,
+    began: i64,
+    read: impl AsyncFnOnce(&Rc<Transaction>) -> SqlResult<T>,
+) -> SqlResult<T> {
+    let transaction = {
+        let state = &mut *instance.borrow_mut();
+        let id = state.transactions.begin(state.env.instance_id());
+        let transaction = Rc::new(Transaction::begin(id, began));
+        state.prepare_transaction(&transaction);
+        transaction
+    };
     let result = read(&transaction).await;
     outcomes::abort(instance, &transaction);
     commit::forget(instance, &transaction);

@@ -223,7 +223,9 @@ fn claims() -> ClaimReport {
 
 /// Returns an example of every variant of `ShardRequest`.
 fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
-    let source = |request| ShardRequest::Draft(DraftRequest::Source { transaction, request });
+    let source = |request| {
+        ShardRequest::Draft(DraftRequest::Source { transaction, request: Box::new(request) })
+    };
     use basalt_core::message::OutcomeNotice;
     let (id, buckets, other) = (transaction.id, vec![BucketId(7)], GroupId(2));
     let lookup = |kind| Lookup { table: TableId(9), version: CatalogVersion(3), kind };
@@ -317,7 +319,7 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         source(SourceRequest::ScanIndex { table: TableId(9), index: IndexId(8), after: None }),
         source(SourceRequest::ProbeIndex { table: TableId(9), index: IndexId(8), keys: vec![] }),
         source(SourceRequest::Rows { table: TableId(9), after: Some((BucketId(3), vec![1])) }),
-        source(SourceRequest::Changes { table: TableId(9), after: None, until: None }),
+        source(SourceRequest::Changes { table: TableId(9), after: None, until: None, memo: None }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
         ShardRequest::Outcomes(vec![OutcomeNotice::End {
             transaction: id,

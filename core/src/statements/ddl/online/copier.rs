@@ -16,17 +16,20 @@ use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_cluster::rewrite_progress::{RewritePhase, RewriteProgress};
 use basalt_shard::TURN_ROWS;
 use basalt_types::write_block::BlockBuilder;
+use bytes::Bytes;
 
 use super::participants::Participants;
+use super::queried_key::QueriedKey;
 use super::source::source_groups;
 use super::table_copy::{TableCopy, UnstoredRows};
 use crate::services::wait;
+use crate::statements::ddl::backfill::KeySorter;
 use crate::statements::ddl::filler::Filler;
 use crate::statements::ddl::message::{DraftRequest, OnlineReport, RowPosition, SourceRequest};
 
-/// The number of duplicate keys after a round above which the change fails at once. Only a
-/// transaction that exchanges that many keys between replica sets could have caused them.
-const DUPLICATE_KEYS_MAX: usize = 10_000;
+/// The number of violations after a round above which the change fails at once. Only a transaction
+/// that exchanges that many keys between replica sets could have caused them.
+const VIOLATIONS_MAX: usize = 10_000;
 /// The number of changed keys in a round below which the next round is short enough for writers to
 /// wait for it.
 const SHORT_ROUND_KEYS: u64 = 200;
@@ -46,6 +49,9 @@ struct Source {
 pub struct Copier<'a> {
     pub participants: Participants<'a>,
     copies: Vec<TableCopy>,
+    queried_keys: Vec<QueriedKey>,
+    /// Whether the copies are complete, so that each round runs the queries of `queried_keys`.
+    is_filled: bool,
     /// The sources whose scans have begun.
     sources: Vec<Source>,
     filler: Filler<'a>,
@@ -58,6 +64,7 @@ impl<'a> Copier<'a> {
     pub fn new(
         participants: Participants<'a>,
         copies: Vec<TableCopy>,
+        queried_keys: Vec<QueriedKey>,
         rows_total: u64,
     ) -> Copier<'a> {
         let Participants { owners, call, .. } = participants;
@@ -73,7 +80,17 @@ impl<'a> Copier<'a> {
             rows_changed: 0,
         });
         let (filler, duplicates) = (Filler::new(owners), UnstoredRows::default());
-        Copier { participants, copies, sources: Vec::new(), filler, duplicates, progress }
+        let (is_filled, sources) = (false, Vec::new());
+        Copier {
+            participants,
+            copies,
+            queried_keys,
+            is_filled,
+            sources,
+            filler,
+            duplicates,
+            progress,
+        }
     }
 
     fn report(&self, update: impl FnOnce(&mut RewriteProgress)) {
@@ -86,7 +103,7 @@ impl<'a> Copier<'a> {
         self.report(|progress| progress.phase = phase);
     }
 
-    /// Creates the copies, scans all tables into them, and scans their local keys.
+    /// Creates the copies, scans all tables into them, and scans for violated keys.
     pub async fn copy_rows(&mut self) -> SqlResult<()> {
         self.participants.install().await?;
         for copy in 0..self.copies.len() {
@@ -95,7 +112,13 @@ impl<'a> Copier<'a> {
             if table.is_partitioned() {
                 continue;
             }
-            self.report(|progress| progress.table = table.id);
+            if !self.copies[copy].is_only_watched {
+                self.report(|progress| progress.table = table.id);
+            }
+            if self.copies[copy].conversion.as_ref().is_some_and(|of| of.is_ordered) {
+                Box::pin(self.scan_in_key_order(copy)).await?;
+                continue;
+            }
             for group in source_groups(self.participants.owners, &table) {
                 self.participants.advance(&[(group, table.id)]).await?;
                 self.sources.push(Source { copy, group, scanned_until: None });
@@ -110,29 +133,75 @@ impl<'a> Copier<'a> {
                 self.scan_key(copy, key).await?;
             }
         }
+        if !self.queried_keys.is_empty() {
+            // A current copy has few innocent violators. The first round with queries scans the
+            // tables, so it must not be the last one before the switch.
+            self.converge().await?;
+            self.is_filled = true;
+            self.catch_up().await?;
+        }
+        Ok(())
+    }
+
+    /// Converts the encoded `rows` of a scan of the table at position `copy`, and buffers the
+    /// results. Returns whether there are any.
+    async fn add_scanned(&mut self, copy: usize, rows: &[Bytes]) -> SqlResult<bool> {
+        let Participants { owners, call, .. } = self.participants;
+        let time = self.progress.get().started;
+        let blocks = self.copies[copy].derive(owners, call, time, rows, None).await?;
+        self.copies[copy].count_scanned(&blocks);
+        for block in &blocks {
+            self.filler.push(block);
+        }
+        self.report(|progress| progress.rows_copied += rows.len() as u64);
+        Ok(!blocks.is_empty())
+    }
+
+    /// Scans all sources of the table at position `copy`, and converts its rows in the order of
+    /// their keys. No round can run until they are all stored.
+    async fn scan_in_key_order(&mut self, copy: usize) -> SqlResult<()> {
+        let Participants { owners, call, .. } = self.participants;
+        let (old, time) = (self.copies[copy].old.clone(), self.progress.get().started);
+        let (table, mut sorter) = (old.id, KeySorter::new(owners.instance, call, time, &old));
+        for group in source_groups(owners, &old) {
+            self.participants.advance(&[(group, table)]).await?;
+            self.sources.push(Source { copy, group, scanned_until: None });
+            let mut after = None;
+            loop {
+                let request = SourceRequest::Rows { table, after };
+                let page = self.participants.read(group, request).await?;
+                wait::next_turn(owners.instance).await;
+                sorter.add(&page.rows).await?;
+                after = page.next;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        while let Some(rows) = sorter.next_page().await? {
+            self.add_scanned(copy, &rows).await?;
+            if self.filler.is_full() {
+                self.flush().await?;
+                self.limit_violations()?;
+            }
+        }
         Ok(())
     }
 
     /// Scans the source that was added last. Its last rows stay buffered.
     async fn scan_last_source(&mut self) -> SqlResult<()> {
-        let Participants { owners, call, .. } = self.participants;
         let source = self.sources.len() - 1;
         let Source { copy, group, .. } = self.sources[source];
-        let (table, time) = (self.copies[copy].old.id, self.progress.get().started);
+        let table = self.copies[copy].old.id;
         let (mut after, mut pages) = (None, 0_u64);
         loop {
             let page = self.participants.read(group, SourceRequest::Rows { table, after }).await?;
-            let blocks = self.copies[copy].derive(owners, call, time, &page.rows).await?;
-            self.copies[copy].count_scanned(&blocks);
-            for block in &blocks {
-                self.filler.push(block);
-            }
-            self.report(|progress| progress.rows_copied += page.rows.len() as u64);
+            let has_buffered = self.add_scanned(copy, &page.rows).await?;
             self.sources[source].scanned_until.clone_from(&page.next);
             pages += 1;
             // A snapshot that lasted for the whole scan would retain too many row versions.
             if self.filler.is_full()
-                || blocks.is_empty() && pages.is_multiple_of(PAGES_PER_ROUND)
+                || !has_buffered && pages.is_multiple_of(PAGES_PER_ROUND)
                 || basalt_runtime::buggify!("schema: an online change catches up during its scan")
             {
                 self.flush().await?;
@@ -157,8 +226,7 @@ impl<'a> Copier<'a> {
                 (rows, after) =
                     checked.scan_page(&mut self.participants, &table, (group, after)).await?;
                 pages += 1;
-                if checked.suspect_count() > DUPLICATE_KEYS_MAX
-                    || pages.is_multiple_of(PAGES_PER_ROUND)
+                if checked.suspect_count() > VIOLATIONS_MAX || pages.is_multiple_of(PAGES_PER_ROUND)
                 {
                     self.catch_up().await?;
                 }
@@ -217,12 +285,18 @@ impl<'a> Copier<'a> {
     pub async fn catch_up(&mut self) -> SqlResult<u64> {
         self.refresh_transaction().await?;
         let changed = self.run_round().await?;
+        self.limit_violations().map(|()| changed)
+    }
+
+    /// Fails with the error of a violation if there are more than concurrent writes can explain.
+    fn limit_violations(&self) -> SqlResult<()> {
         let local_keys = self.copies.iter().flat_map(|copy| &copy.local_keys);
         let suspects: usize = local_keys.map(|key| key.suspect_count()).sum();
-        if self.duplicates.key_count() + suspects > DUPLICATE_KEYS_MAX {
+        if self.duplicates.count() + suspects > VIOLATIONS_MAX {
             self.check_no_duplicates()?;
         }
-        Ok(changed)
+        let violated = self.queried_keys.iter().find(|key| key.lasting_violators > VIOLATIONS_MAX);
+        violated.and_then(QueriedKey::violation).map_or(Ok(()), Err)
     }
 
     /// Begins a new attempt on all replica sets of the change. That frees the row versions that the
@@ -241,13 +315,14 @@ impl<'a> Copier<'a> {
     /// let them in again.
     ///
     /// # Errors
-    /// `23505` if two rows have the same key.
+    /// `23505` if two rows have the same key, or the error of another violated constraint.
     pub async fn finish(&mut self) -> SqlResult<bool> {
         self.run_round().await?;
         if self.participants.locked_after.is_none() {
             return Ok(false);
         }
-        self.check_no_duplicates().map(|()| true)
+        self.check_no_duplicates()?;
+        self.queried_keys.iter().find_map(QueriedKey::violation).map_or(Ok(true), Err)
     }
 
     pub fn into_copies(self) -> Vec<TableCopy> {
@@ -276,6 +351,12 @@ impl<'a> Copier<'a> {
                 key.probe(&mut self.participants, &copy.new).await?;
             }
         }
+        // While a row is held as a duplicate, its table and its index tables disagree.
+        if self.is_filled && self.duplicates.count() == 0 {
+            for key in &mut self.queried_keys {
+                Box::pin(key.check(&mut self.participants)).await?;
+            }
+        }
         Ok(changed)
     }
 
@@ -284,9 +365,9 @@ impl<'a> Copier<'a> {
         basalt_runtime::sometimes!("schema: an online change catches up with a write");
         let Source { copy, group, ref scanned_until, .. } = self.sources[position];
         let (table, until) = (self.copies[copy].old.id, scanned_until.clone());
-        let mut after = None;
+        let (memo, mut after) = (self.copies[copy].memo().map(|memo| memo.id), None);
         loop {
-            let request = SourceRequest::Changes { table, after, until: until.clone() };
+            let request = SourceRequest::Changes { table, after, until: until.clone(), memo };
             let page = self.participants.read(group, request).await?;
             self.replace_rows(copy, &page).await?;
             let rows = page.rows.len().max(page.old_rows.len());
@@ -303,12 +384,18 @@ impl<'a> Copier<'a> {
     async fn replace_rows(&mut self, copy: usize, page: &OnlineReport) -> SqlResult<()> {
         let Participants { owners, call, .. } = self.participants;
         let (table, time) = (&mut self.copies[copy], self.progress.get().started);
-        let mut added = UnstoredRows::default();
-        for block in table.derive(owners, call, time, &page.rows).await? {
-            added.add(&block);
-        }
+        let new = table.derive(owners, call, time, &page.rows, None).await?;
+        let old = table.derive(owners, call, time, &page.old_rows, Some(&page.memo_rows)).await?;
         table.check_changed_rows(&page.rows)?;
-        for block in table.derive(owners, call, time, &page.old_rows).await? {
+        for key in &mut self.queried_keys {
+            let old_rows = table.new_rows(&page.old_rows, &old);
+            key.observe(&table.new, &old_rows, &table.new_rows(&page.rows, &new))?;
+        }
+        let mut added = UnstoredRows::default();
+        for block in &new {
+            added.add(block);
+        }
+        for block in &old {
             let mut deletes = BlockBuilder::default();
             for write in block.iter() {
                 // Most updates leave the entries of index tables as they are.

@@ -119,10 +119,12 @@ fn attempt(
         SourceRequest::Rows { table, after } => {
             SourceTable::find(state, progress.id, *table)?.read_rows(after.clone())
         }
-        SourceRequest::Changes { table, after, until } => {
-            SourceTable::find(state, progress.id, *table)?
-                .read_changes(after.as_ref(), until.as_ref())
-        }
+        SourceRequest::Changes { table, after, until, memo } => SourceTable::find(
+            state,
+            progress.id,
+            *table,
+        )?
+        .read_changes(after.as_ref(), until.as_ref(), *memo),
     }
 }
 
@@ -248,11 +250,14 @@ impl<'a> SourceTable<'a> {
         &self,
         after: Option<&RowPosition>,
         until: Option<&RowPosition>,
+        memo: Option<TableId>,
     ) -> SqlResult<Outcome> {
         let (store, table) = (&self.shard.store, self.table);
         let (previous, current) = (self.capture.previous(store)?, self.capture.current(store)?);
         let readers =
             [reader(self.state, previous.timestamp)?, reader(self.state, current.timestamp)?];
+        let memo = memo.map(|memo| store.table(memo).ok_or_else(transaction_lost)).transpose()?;
+        let newest = reader(self.state, self.shard.newest_timestamp())?;
         let page_rows = self.state.env.config.limits.page_rows.min(TURN_ROWS);
         let count = if table.is_cold() { page_rows.min(CONCURRENT_READS) } else { page_rows };
         let after = after.map(|(bucket, key)| (table.id, *bucket, Key::new(key)));
@@ -261,6 +266,7 @@ impl<'a> SourceTable<'a> {
             until.is_none_or(|last| (*bucket, key.as_slice()) <= (last.0, &last.1[..]))
         });
         let (mut versions, mut bytes, mut last) = ([Vec::new(), Vec::new()], 0, None);
+        let mut memo_rows = Vec::new();
         let mut wait: Option<ColdWait> = None;
         for (_, bucket, key) in &keys {
             for (reader, rows) in readers.iter().zip(&mut versions) {
@@ -268,6 +274,16 @@ impl<'a> SourceTable<'a> {
                     Ok(row) => {
                         bytes += row.as_ref().map_or(0, |row| row.len());
                         rows.extend(row);
+                    }
+                    Err(more) => wait.get_or_insert_default().absorb(more),
+                }
+            }
+            // The memo has a row exactly for the keys that have an old version.
+            if let Some(memo) = memo {
+                match newest.or_wait(newest.get_unvalidated(memo, *bucket, key.as_slice()))? {
+                    Ok(row) => {
+                        bytes += row.as_ref().map_or(0, |row| row.len());
+                        memo_rows.extend(row);
                     }
                     Err(more) => wait.get_or_insert_default().absorb(more),
                 }
@@ -285,7 +301,7 @@ impl<'a> SourceTable<'a> {
         let last = last.filter(|_| may_have_more);
         let next = last.map(|(bucket, key)| (bucket, key.as_slice().to_vec()));
         let [old_rows, rows] = versions;
-        let report = OnlineReport { rows, old_rows, next, ..OnlineReport::default() };
+        let report = OnlineReport { rows, old_rows, memo_rows, next, ..OnlineReport::default() };
         Ok(Outcome::Done(report, readers[1].observed()))
     }
 }

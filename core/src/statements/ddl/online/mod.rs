@@ -18,16 +18,20 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`table_copy`], [`copier`], [`local_key`], [`room`], [`switch`] |
+//! | the session's instance | [`eligibility`], [`room`], [`copier`], [`switch`] |
+//! | its copies and checks | [`table_copy`], [`conversion`], [`local_key`], [`queried_key`] |
 //! | its recovery after a failover | [`participants`], [`patch_log`] |
 //! | a replica set's leader | [`leader`], [`patch_admission`], [`basalt_shard::table_capture`] |
 
+mod conversion;
 mod copier;
+mod eligibility;
 pub(super) mod leader;
 mod local_key;
 mod participants;
 pub(super) mod patch_admission;
 mod patch_log;
+mod queried_key;
 mod room;
 mod source;
 mod switch;
@@ -35,28 +39,25 @@ mod table_copy;
 mod unique_keys;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{IndexId, SqlError, SqlResult, TableId};
-use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::{BackfillSpec, SchemaOp, lacking_column};
+use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::constraints::constraint_queries::{Constraint, ConstraintKind};
-use basalt_exec::write::table_rewrite::TableRewrite;
-use basalt_expr::function::Body;
-use basalt_expr::index_expression::is_computable;
-use basalt_expr::{Entry, Expr, Function, Volatility};
-use basalt_plan::{Plan, Prepared};
 use basalt_session::Call;
-use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::{IndexDef, TableDef, TableRef};
+use basalt_types::schema::TableRef;
+use basalt_types::sequence::SequenceValue;
 
 use self::copier::Copier;
+pub use self::eligibility::is_possible;
+use self::eligibility::row_work;
 use self::participants::{Participants, Storage};
+use self::queried_key::{KeyId, QueriedKey, key_id};
 use self::source::read_source;
 pub use self::source::{Change, Switch};
 use self::table_copy::TableCopy;
+use super::backfill::unchecked_keys;
 use super::message::SourceRequest;
 use crate::context::state::InstanceHandle;
 use crate::transactions::txn::locks::table_owners::Owners;
@@ -71,78 +72,24 @@ pub struct CopiedTables {
     pub tables: BTreeSet<TableId>,
     /// The unique indexes that all rows are known to satisfy.
     unique_indexes: BTreeSet<IndexId>,
+    /// The other constraints that all rows are known to satisfy.
+    queried_keys: BTreeSet<KeyId>,
+    /// The final values of the sequences that have filled new columns.
+    pub sequences: Vec<(TableId, SequenceValue)>,
     pub warnings: Vec<SqlError>,
 }
 
 impl CopiedTables {
     /// Returns whether `key` needs no further validation.
     pub fn has_checked(&self, key: &Constraint) -> bool {
-        let ConstraintKind::Unique(index) = &key.kind else { return false };
-        self.unique_indexes.contains(&index.id)
+        key_id(key).is_some_and(|id| self.queried_keys.contains(&id))
+            || matches!(&key.kind, ConstraintKind::Unique(of) if self.unique_indexes.contains(&of.id))
     }
 }
 
 /// Returns whether all replica sets serve the requests of an online change.
 pub fn is_supported(instance: &InstanceHandle) -> bool {
     instance.borrow().replicas.cluster_format() >= FORMAT
-}
-
-/// Returns whether the statement `prepared`, whose `ops` change `catalog`, has work on existing
-/// rows and can do it online.
-pub fn is_possible(prepared: &Prepared, catalog: &Catalog, ops: &[SchemaOp]) -> bool {
-    let Plan::Ddl(ddl, options) = &prepared.plan else { return false };
-    // A plain `REINDEX` needs no room for a second copy, so an upgrade can always run it.
-    if ddl.tag == "REINDEX" && !options.is_concurrent {
-        return false;
-    }
-    let mut copied = BTreeSet::new();
-    for op in ops {
-        let old = op.relation().and_then(|id| catalog.databases.table(id));
-        match (op, old) {
-            (SchemaOp::Backfill(spec), Some(old)) if spec.copy.is_some() => {
-                if !is_repeatable(catalog, old, spec) {
-                    return false;
-                }
-                copied.insert(old.id);
-            }
-            // The rows are only checked for errors in the expressions of new indexes.
-            (SchemaOp::Backfill(spec), Some(old)) if added_indexes(old, &spec.table).is_some() => {
-                copied.insert(old.id);
-            }
-            (SchemaOp::Backfill(_), _) => return false,
-            (SchemaOp::AlterTable(new), Some(old)) if only_needs_entries(old, new) => {
-                copied.insert(old.id);
-            }
-            _ => {}
-        }
-    }
-    let changes = ops.iter().filter(|op| op.relation().is_some_and(|id| copied.contains(&id)));
-    !copied.is_empty() && changes.count() == copied.len()
-}
-
-/// Returns whether converting a row of `old` by `spec` always gives the same result. The rows to
-/// delete from a copy are found by converting their old versions again.
-fn is_repeatable(catalog: &Catalog, old: &TableRef, spec: &BackfillSpec) -> bool {
-    // An expression treats every function of a user as volatile, whatever its declaration.
-    let mut mark_immutable = |part: &mut Expr| {
-        if let Expr::Call { function, .. } = part
-            && matches!(function.body, Body::User(_))
-            && let Some(def) = catalog.functions.by_oid(function.oid)
-            && def.volatility == FunctionVolatility::Immutable
-        {
-            let marked =
-                Function { volatility: Volatility::Immutable, ..Function::clone(function) };
-            *function = Entry::Made(Arc::new(marked));
-        }
-    };
-    let mut columns = Vec::new();
-    for encoded in &spec.columns {
-        let Ok(mut value) = Expr::from_bytes(encoded.clone()) else { return false };
-        value.rewrite(&mut mark_immutable);
-        columns.push(value);
-    }
-    let rewrite = TableRewrite::new(old, spec.table.clone(), columns, &spec.converted);
-    spec.sequences.is_empty() && rewrite.is_ok_and(|rewrite| rewrite.is_repeatable())
 }
 
 /// Returns whether an event trigger has written to one of the tables of `locks` in the transaction
@@ -161,40 +108,37 @@ pub async fn has_written_to(
     Ok(false)
 }
 
-/// Returns whether the rows of `old` stay as they are in `new`, but need new index entries.
-fn only_needs_entries(old: &TableDef, new: &TableDef) -> bool {
-    added_indexes(old, new).is_some_and(|added| added.iter().any(IndexDef::has_entries))
-        || only_makes_index_global(old, new)
-}
-
-/// Returns whether `new` differs from `old` only in that an existing index has become global.
-fn only_makes_index_global(old: &TableDef, new: &TableDef) -> bool {
-    let (indexes, global_indexes) = (old.indexes.clone(), old.global_indexes.clone());
-    new.global_indexes.len() > old.global_indexes.len()
-        && new.indexes.iter().map(|index| index.id).eq(old.indexes.iter().map(|index| index.id))
-        && new.indexes.iter().all(|index| !index.is_invalid)
-        && *old == TableDef { version: old.version, indexes, global_indexes, ..new.clone() }
-}
-
-/// Returns the new indexes of `new`, if it differs from `old` only in those and their expressions,
-/// and storage can build them all.
-fn added_indexes<'t>(old: &TableDef, new: &'t TableDef) -> Option<&'t [IndexDef]> {
-    let added = new.indexes.strip_prefix(&old.indexes[..])?;
-    let is_built_by_storage =
-        |index: &IndexDef| index.exclusion.is_none() && lacking_column(old, new, index).is_none();
-    let mut rest = TableDef {
-        version: old.version,
-        indexes: old.indexes.clone(),
-        global_indexes: old.global_indexes.clone(),
-        expression_format: old.expression_format,
-        ..new.clone()
-    };
-    rest.columns.truncate(old.columns.len());
-    let is_possible = !added.is_empty()
-        && rest == *old
-        && added.iter().all(is_built_by_storage)
-        && new.columns[old.columns.len()..].iter().all(is_computable);
-    is_possible.then_some(added)
+/// Plans the checks of `change` that need queries, and adds the other tables that those read to
+/// `copies`. A check that cannot follow the writes is left for the switch.
+fn plan_queries(
+    change: Change<'_>,
+    switch: &Switch,
+    copies: &mut Vec<TableCopy>,
+) -> Vec<QueriedKey> {
+    let mut keys: Vec<QueriedKey> = Vec::new();
+    for op in change.ops {
+        let Some(old) = op.relation().and_then(|id| change.old_tables.get(&id)) else { continue };
+        for constraint in unchecked_keys(change.catalog, old, op) {
+            let id = key_id(&constraint);
+            if id.is_none() || keys.iter().any(|key| key_id(&key.constraint) == id) {
+                continue;
+            }
+            let key = QueriedKey::new(change.catalog, constraint);
+            let can_follow = |table: &TableRef| {
+                switch.locks.iter().any(|(locked, _)| locked.id == table.id)
+                    && copies.iter().all(|copy| copy.old.id != table.id || copy.can_be_queried())
+            };
+            if key.tables().all(can_follow) {
+                keys.push(key);
+            }
+        }
+    }
+    for table in keys.iter().flat_map(QueriedKey::tables) {
+        if copies.iter().all(|copy| copy.old.id != table.id) {
+            copies.push(TableCopy::watch(change.old_tables.get(&table.id).unwrap_or(table), table));
+        }
+    }
+    keys
 }
 
 /// Fills the copies that `change` needs, and returns with the locks of `switch`, which keep them
@@ -213,26 +157,28 @@ pub async fn run(
     let (mut copies, mut converted) = (Vec::new(), BTreeSet::new());
     for op in change.ops {
         let Some(old) = op.relation().and_then(|id| change.old_tables.get(&id)) else { continue };
-        let is_copied = match op {
-            SchemaOp::AlterTable(new) => only_needs_entries(old, new),
-            _ => matches!(op, SchemaOp::Backfill(_)),
-        };
+        if row_work(old, op).is_none() {
+            continue;
+        }
+        let copy = TableCopy::plan(owners, call, change, old, op).await?;
+        // User code reads in another transaction, which the switch must not lock out.
         if let SchemaOp::Backfill(spec) = op
             && spec.converted.iter().any(|at| !spec.table.is_expression(*at))
+            && copy.conversion.as_ref().is_some_and(|of| !of.rewrite.calls_user_code())
         {
             converted.insert(old.id);
         }
-        if is_copied {
-            copies.push(TableCopy::plan(owners, change, old, op)?);
-        }
+        copies.push(copy);
     }
+    let keys = plan_queries(change, switch, &mut copies);
+    let queried_keys = keys.iter().filter_map(|key| key_id(&key.constraint)).collect();
     let rows_total = room::check(owners, &copies).await?;
     let mut storage = Storage::default();
     for copy in &copies {
         copy.add_storage(&mut storage);
     }
     let participants = Participants::new(owners, call, switch, storage);
-    let mut copier = Copier::new(participants, copies, rows_total);
+    let mut copier = Copier::new(participants, copies, keys, rows_total);
     copier.copy_rows().await?;
     loop {
         switch::lock(&mut copier, &converted).await?;
@@ -240,8 +186,10 @@ pub async fn run(
             break;
         }
     }
-    let mut copied = CopiedTables::default();
-    for copy in copier.into_copies() {
+    let mut copied = CopiedTables { queried_keys, ..CopiedTables::default() };
+    for copy in copier.into_copies().into_iter().filter(|copy| !copy.is_only_watched) {
+        let serials = copy.conversion.iter().flat_map(|of| &of.rewrite.sequence_columns);
+        copied.sequences.extend(serials.map(|of| (of.sequence.id, of.state)));
         copied.tables.insert(copy.old.id);
         copied.unique_indexes.extend(copy.index_ids());
         copied.warnings.extend(copy.skew_warning());

@@ -19,10 +19,12 @@ use basalt_shard::table_capture::CapturePosition;
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::write_block::WriteBlock;
+use basalt_types::{Datum, SqlType};
 
 use super::patch_log::PatchLog;
 use super::source::{Switch, read_source};
 use crate::services::wait;
+use crate::statements::ddl::backfill::{CheckQuery, query_as_superuser};
 use crate::statements::ddl::message::{DraftRequest, Installation, OnlineReport, SourceRequest};
 use crate::transactions::txn::commit::rollback_to_savepoint;
 use crate::transactions::txn::locks::table_owners::Owners;
@@ -36,8 +38,9 @@ const RECOVERIES_MAX: u32 = 8;
 pub struct Storage {
     /// The relations of the draft that have private storage, each with the ID of that storage.
     pub copies: BTreeMap<TableId, TableId>,
-    /// The committed tables that get new indexes.
-    pub extended: Vec<Installation>,
+    /// The definitions that are not in the draft: those of memos, and of committed tables with
+    /// their new indexes.
+    pub interim: Vec<Installation>,
 }
 
 /// The replica sets of an online change, with the state that each must have.
@@ -85,7 +88,7 @@ impl<'a> Participants<'a> {
     }
 
     async fn try_install(&self) -> SqlResult<()> {
-        self.owners.send_installations(self.storage.extended.clone()).await?;
+        self.owners.send_installations(self.storage.interim.clone()).await?;
         self.owners.install(self.storage.copies.keys().copied()).await
     }
 
@@ -102,6 +105,26 @@ impl<'a> Participants<'a> {
             if let Some(report) = self.survive(report).await? {
                 self.recoveries = 0;
                 return Ok(report);
+            }
+        }
+    }
+
+    /// Runs `sql` on the copies, and on the newest rows of the other tables. The transaction runs at
+    /// `READ COMMITTED` from then on, so that later writes to those rows do not fail it.
+    pub async fn query(
+        &mut self,
+        sql: &str,
+        types: &[SqlType],
+        params: &[Datum],
+    ) -> SqlResult<Vec<Vec<Datum>>> {
+        let installed = &Vec::from_iter(self.storage.interim.iter().map(|one| one.table));
+        let query = CheckQuery { sql, types, params, installed };
+        loop {
+            self.owners.transaction.enter_statement(true);
+            let rows = Box::pin(query_as_superuser(self.owners, self.call.context, query)).await;
+            if let Some(rows) = self.survive(rows).await? {
+                self.recoveries = 0;
+                return Ok(rows);
             }
         }
     }
@@ -236,7 +259,9 @@ impl<'a> Participants<'a> {
             read_source(owners, group, SourceRequest::Resume { table, position }).await?;
         }
         for (group, log) in self.patches.iter_mut().filter(|(_, log)| !log.is_settled()) {
-            let tables = self.storage.copies.values().copied().collect();
+            let memos = self.storage.interim.iter().filter(|one| one.committed.is_none());
+            let copies = self.storage.copies.values().copied();
+            let tables = copies.chain(memos.map(|memo| memo.table)).collect();
             transaction.next_attempt();
             let report = read_source(owners, *group, SourceRequest::LastPatch { tables }).await?;
             log.recover(report.patched);

@@ -12,7 +12,7 @@ use crate::services::wait;
 use crate::statements::ddl::message::SourceRequest;
 use crate::transactions::txn::locks::table_owners::Owners;
 
-/// The approximate memory in bytes of one entry of an index table with short keys.
+/// The approximate memory in bytes of one entry of an index table or a memo with short keys.
 const INDEX_ENTRY_BYTES: u64 = 32;
 
 /// Checks that `copies` fit in memory, and returns the approximate number of rows to copy.
@@ -30,12 +30,17 @@ pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
     let reports = wait::join(groups.iter().map(measure)).await;
     let reports = reports.into_iter().collect::<SqlResult<Vec<_>>>()?;
     let (mut rows_total, mut needed) = (0, BTreeMap::<GroupId, u64>::new());
-    for (position, copy) in copies.iter().enumerate() {
+    for (position, copy) in copies.iter().enumerate().filter(|(_, copy)| !copy.is_only_watched) {
         let sources = BTreeSet::from_iter(source_groups(owners, &copy.old));
         let shares = groups.iter().zip(&reports).filter(|(group, _)| sources.contains(group));
         let sizes = shares.filter_map(|(_, report)| report.sizes.get(position));
         let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
         rows_total += rows;
+        if let Some(memo) = copy.memo().filter(|memo| !memo.is_cold()) {
+            for (group, share) in divide(owners, memo, rows * INDEX_ENTRY_BYTES) {
+                *needed.entry(group).or_default() += share;
+            }
+        }
         // A cold table and its index tables are written to disk as they are filled.
         if copy.new.is_cold() {
             continue;

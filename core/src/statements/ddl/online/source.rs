@@ -38,7 +38,7 @@ pub(super) async fn read_source(
 ) -> SqlResult<OnlineReport> {
     let transaction = owners.transaction.progress(group);
     let deadline = owners.instance.borrow().env.leader_wait_deadline();
-    let request = || DraftRequest::Source { transaction, request: request.clone() };
+    let request = || DraftRequest::Source { transaction, request: Box::new(request.clone()) };
     let report = owners.complete(group, request, deadline).await?.online;
     report.map(|report| *report).ok_or_else(|| SqlError::internal("response has no report"))
 }

@@ -8,7 +8,6 @@ use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::constraints::constraint_errors;
 use basalt_exec::constraints::constraint_queries::ConstraintKind;
 use basalt_exec::global_index::IndexTable;
-use basalt_exec::write::table_rewrite::TableRewrite;
 use basalt_plan::layout_of;
 use basalt_session::Call;
 use basalt_types::RowRef;
@@ -16,6 +15,8 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef, TableRef}
 use basalt_types::write_block::{BlockBuilder, BlockWrite, WriteBlock};
 use bytes::Bytes;
 
+use super::conversion::Conversion;
+use super::eligibility::added_indexes;
 use super::local_key::LocalKey;
 use super::participants::Storage;
 use super::source::Change;
@@ -31,11 +32,13 @@ pub struct TableCopy {
     pub old: TableRef,
     pub new: TableRef,
     /// The conversion or validation of the rows, or `None` if they need neither.
-    rewrite: Option<TableRewrite>,
+    pub conversion: Option<Conversion>,
     indexes: Vec<FilledIndex>,
     /// The unique indexes without an index table that the rows may violate.
     pub local_keys: Vec<LocalKey>,
     bucket_rows: BucketRows,
+    /// Whether the writes to the table are followed only for the checks of other tables.
+    pub is_only_watched: bool,
 }
 
 /// An index whose index table is filled.
@@ -46,18 +49,18 @@ struct FilledIndex {
 
 impl TableCopy {
     /// Plans the copies for `op`, which is the part of `change` that alters the table `old`.
-    pub fn plan(
+    pub async fn plan(
         owners: Owners<'_>,
+        call: &Call<'_>,
         change: Change<'_>,
         old: &TableRef,
         op: &SchemaOp,
     ) -> SqlResult<TableCopy> {
         let new = op.new_definition().expect("a copied table has a new definition");
         let id = op.new_storage().unwrap_or(old.id);
-        let mut rewrite = None;
+        let mut conversion = None;
         if let SchemaOp::Backfill(spec) = op {
-            let into = Arc::new(TableDef { id, ..TableDef::clone(new) });
-            rewrite = Some(backfill::plan_rewrite(old, into, spec, change.ops)?);
+            conversion = Some(Conversion::plan(owners, call, change, old, spec).await?);
         }
         let mut indexes = Vec::new();
         for (_, index, hidden) in unfilled_global_indexes([new].into_iter(), change.ops) {
@@ -73,18 +76,48 @@ impl TableCopy {
                 local_keys.push(LocalKey::new(index, id));
             }
         }
-        let (old, new, bucket_rows) = (old.clone(), new.clone(), BucketRows::default());
-        Ok(TableCopy { old, new, rewrite, indexes, local_keys, bucket_rows })
+        let watched = TableCopy::watch(old, new);
+        Ok(TableCopy { conversion, indexes, local_keys, is_only_watched: false, ..watched })
+    }
+
+    /// Returns the state for following the writes to the table `old`, which needs no copy.
+    pub fn watch(old: &TableRef, new: &TableRef) -> TableCopy {
+        TableCopy {
+            old: old.clone(),
+            new: new.clone(),
+            conversion: None,
+            indexes: Vec::new(),
+            local_keys: Vec::new(),
+            bucket_rows: BucketRows::default(),
+            is_only_watched: true,
+        }
+    }
+
+    /// Returns the ID of the storage of the rewritten rows, or `None` if the rows keep theirs.
+    fn new_storage(&self) -> Option<TableId> {
+        let rewrite = &self.conversion.as_ref()?.rewrite;
+        (!rewrite.only_validates()).then_some(rewrite.table().id)
     }
 
     /// Returns whether the rows get new storage.
     pub fn is_rewrite(&self) -> bool {
-        self.rewrite.as_ref().is_some_and(|rewrite| !rewrite.only_validates())
+        self.new_storage().is_some()
+    }
+
+    /// Returns the definition of the [memo](super::conversion), if there is one.
+    pub fn memo(&self) -> Option<&TableRef> {
+        self.conversion.as_ref()?.memo()
     }
 
     /// Returns whether the existing rows must be read, which a check of local keys does not need.
     pub fn needs_scan(&self) -> bool {
-        self.rewrite.is_some() || !self.indexes.is_empty()
+        self.conversion.is_some() || !self.indexes.is_empty()
+    }
+
+    /// Returns whether a query may use all indexes of the table during the change. A new unique or
+    /// global index of committed rows is not ready before the switch.
+    pub fn can_be_queried(&self) -> bool {
+        self.is_rewrite() || self.indexes.is_empty() && self.local_keys.is_empty()
     }
 
     /// Returns the number of index tables that are filled.
@@ -110,18 +143,23 @@ impl TableCopy {
     /// Adds the copies to `storage`. Without a rewrite, also adds the new indexes of the committed
     /// rows.
     pub fn add_storage(&self, storage: &mut Storage) {
-        if let Some(rewrite) = self.rewrite.as_ref().filter(|_| self.is_rewrite()) {
-            storage.copies.insert(self.old.id, rewrite.table().id);
-        } else {
+        if let Some(id) = self.new_storage() {
+            storage.copies.insert(self.old.id, id);
+        } else if !self.is_only_watched {
+            let (old, new) = (&*self.old, &*self.new);
             // As long as the indexes are invalid, writers maintain them but do not lock their keys.
-            let mut draft = TableDef::clone(&self.new);
-            let (existing, added) = draft.indexes.split_at_mut(self.old.indexes.len());
-            existing.clone_from_slice(&self.old.indexes);
-            for index in added {
-                index.is_invalid = true;
-            }
-            let (draft, committed) = (Some(Arc::new(draft)), Some(self.old.clone()));
-            storage.extended.push(Installation { table: self.old.id, draft, committed });
+            // The index of an exclusion constraint is not unique, and its check needs it.
+            let added = added_indexes(old, new)
+                .map(|index| IndexDef { is_invalid: index.exclusion.is_none(), ..index.clone() });
+            let indexes = old.indexes.iter().cloned().chain(added).collect();
+            let columns = [&old.columns[..], &new.columns[old.columns.len()..]].concat();
+            let draft = Some(Arc::new(TableDef { columns, indexes, ..new.clone() }));
+            let committed = Some(self.old.clone());
+            storage.interim.push(Installation { table: old.id, draft, committed });
+        }
+        if let Some(memo) = self.memo() {
+            let draft = Some(memo.clone());
+            storage.interim.push(Installation { table: memo.id, draft, committed: None });
         }
         for index in &self.indexes {
             storage.copies.insert(self.index_table(index).definition().id, index.storage);
@@ -129,7 +167,8 @@ impl TableCopy {
     }
 
     /// Returns the rows that the copies need for the encoded `rows` of the old table, in one block
-    /// per copy. `time` is the start of the statement of `call`.
+    /// per copy. `time` is the start of the statement of `call`. `memo_rows` is as for
+    /// [`Conversion::convert`].
     ///
     /// # Errors
     /// The first error that a row causes.
@@ -139,29 +178,38 @@ impl TableCopy {
         call: &Call<'_>,
         time: i64,
         rows: &[Bytes],
+        memo_rows: Option<&[Bytes]>,
     ) -> SqlResult<Vec<WriteBlock>> {
         let (instance, mut blocks) = (owners.instance, Vec::new());
         if rows.is_empty() {
             return Ok(blocks);
         }
-        let mut converted = None;
-        if let Some(rewrite) = &mut self.rewrite {
-            wait::next_turn(instance).await;
-            let block = backfill::convert_page(instance, call, time, rewrite, rows).await?;
-            converted = (!rewrite.only_validates()).then_some(block);
+        if let Some(conversion) = &mut self.conversion {
+            blocks = conversion.convert(owners, call, time, rows, memo_rows).await?;
         }
-        blocks.extend(converted.clone());
-        let new_rows: Vec<&[u8]> = match &converted {
-            Some(block) => block.iter().filter_map(|write| write.row).collect(),
-            None => rows.iter().map(|row| &row[..]).collect(),
-        };
+        let mut entries = Vec::new();
         for index in &self.indexes {
             wait::next_turn(instance).await;
-            instance.borrow().env.charge_rows(new_rows.len());
-            let (hidden, rows) = (self.index_table(index), new_rows.iter().copied());
-            blocks.push(backfill::index_entries(&self.new, hidden, index.storage, rows)?);
+            instance.borrow().env.charge_rows(rows.len());
+            let (hidden, rows) = (self.index_table(index), self.new_rows(rows, &blocks));
+            entries.push(backfill::index_entries(
+                &self.new,
+                hidden,
+                index.storage,
+                rows.into_iter(),
+            )?);
         }
+        blocks.append(&mut entries);
         Ok(blocks)
+    }
+
+    /// Returns the rows that the new table has for the encoded `rows` of the old one, from which
+    /// `blocks` were [derived](TableCopy::derive).
+    pub fn new_rows<'r>(&self, rows: &'r [Bytes], blocks: &'r [WriteBlock]) -> Vec<&'r [u8]> {
+        match blocks.first().filter(|_| self.is_rewrite()) {
+            Some(block) => block.iter().filter_map(|write| write.row).collect(),
+            None => rows.iter().map(|row| &row[..]).collect(),
+        }
     }
 
     /// Makes the local keys check the changed `rows` of a table that keeps its storage.
@@ -194,7 +242,7 @@ impl TableCopy {
     }
 
     fn is_table_storage(&self, storage: TableId) -> bool {
-        self.rewrite.as_ref().is_some_and(|rewrite| rewrite.table().id == storage)
+        self.new_storage() == Some(storage)
     }
 
     /// Returns whether the encoded `rows` of the copy `storage` can be derived from the same row.
@@ -235,12 +283,14 @@ impl TableCopy {
 pub struct UnstoredRows {
     /// The rows of each storage, bucket and key. No list is empty.
     rows: BTreeMap<(TableId, BucketId, Vec<u8>), Vec<Vec<u8>>>,
+    /// The total length of those lists.
+    count: usize,
 }
 
 impl UnstoredRows {
-    /// Returns the number of distinct keys.
-    pub fn key_count(&self) -> usize {
-        self.rows.len()
+    /// Returns the number of rows.
+    pub fn count(&self) -> usize {
+        self.count
     }
 
     /// Returns the first row with the ID of its storage, or `None` if there is none.
@@ -251,6 +301,7 @@ impl UnstoredRows {
 
     /// Adds the rows of `block`.
     pub fn add(&mut self, block: &WriteBlock) {
+        self.count += block.len();
         for write in block.iter() {
             let row = write.row.expect("a derived write has a row").to_vec();
             self.rows.entry((write.table, write.bucket, write.key.to_vec())).or_default().push(row);
@@ -265,6 +316,7 @@ impl UnstoredRows {
         let is_alike = |row: &Vec<u8>| table.are_alike(write.table, [row, wanted]);
         let Some(at) = rows.iter().position(is_alike) else { return false };
         rows.swap_remove(at);
+        self.count -= 1;
         if rows.is_empty() {
             self.rows.remove(&place);
         }
@@ -279,6 +331,7 @@ impl UnstoredRows {
             && let Some(entry) = self.rows.first_entry().filter(|entry| entry.key().0 == storage)
         {
             let ((_, bucket, key), rows) = entry.remove_entry();
+            self.count -= rows.len();
             for row in &rows {
                 block.push(storage, bucket, &key, Some(row));
             }
