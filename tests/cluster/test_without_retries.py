@@ -19,7 +19,7 @@ BEGIN;
 UPDATE counter SET v = :v + 1 WHERE id = :id;
 END;
 """
-# Each read has its number of transactions per client, of which less than one may fail.
+# Each read has its number of transactions per client.
 READS = {
     "row": ("SELECT v FROM counter WHERE id = :id", 1000),
     "range": (
@@ -76,8 +76,8 @@ def test_contested_rows_lose_no_update(replica_sets, tmp_path):
                 committed, failed = pgbench(url, "-f", script, "-c", "8", "-t", str(count))
                 print(f"{name}: {committed} committed, {failed} failed")
                 assert conn.execute("SELECT sum(v) FROM counter").fetchone() == (committed,)
-                # Only the first transactions, from which the instance learns, can fail.
-                assert failed < 8
+                # Only the first readers of a range, from which the instance learns, can fail.
+                assert failed < (8 if name == "range" else 1)
 
 
 def test_conflict_names_its_table_in_another_database(cluster):

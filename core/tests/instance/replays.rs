@@ -327,33 +327,34 @@ fn a_commit_that_conflicts_keeps_its_claim() {
     }
 }
 
+/// Lets client `a` claim the second row and spend `seconds` in its open block, and then finish it.
+/// For the time `contended`, client `b` makes each attempt conflict after its reservation has lapsed.
+fn contend_with_slow_claim(cluster: &mut Cluster, seconds: f64, contended: Duration) {
+    const STEP: Duration = Duration::from_millis(50);
+    let (read, job, writer) = (cluster.ids[0], cluster.ids[1], cluster.at[1]);
+    cluster.run(&format!(
+        "a: {SIGN}
+         a: select '<' || id || '>' from h where id = $2 for update skip locked => <{job}>
+         a: select pg_sleep({seconds}) => ..."
+    ));
+    cluster.world.run(Duration::from_secs_f64(seconds));
+    cluster.run(OVERWRITE);
+    cluster.world.query(cluster.at[0], A, &format!("update h set v = 0 where id = {job}; commit"));
+    let overwrite = format!("update h set v = v + 1 where id = {read}");
+    for _ in 0..contended.as_millis() / STEP.as_millis() {
+        if cluster.world.is_ready(writer, ConnId(2)) {
+            cluster.world.query(writer, ConnId(2), &overwrite);
+        }
+        cluster.world.run(STEP);
+    }
+}
+
 #[test]
 fn a_claim_that_keeps_conflicting_does_not_deadlock_with_a_schema_change() {
     on_both(|cluster| {
-        let (read, job) = (cluster.ids[0], cluster.ids[1]);
-        cluster.run(&format!(
-            "{ROWS}
-             a: begin; {SIGN}
-             a: select '<' || id || '>' from h where id = $2 for update skip locked => <{job}>
-             a: select pg_sleep(1.5) => ..."
-        ));
-        cluster.world.run(Duration::from_secs(2));
-        cluster.run(OVERWRITE);
-        cluster.world.query(
-            cluster.at[0],
-            A,
-            &format!("update h set v = 0 where id = {job}; commit"),
-        );
-        // Each replay outlasts its reservation. The sixth conflict, after 7.5 seconds, makes the
-        // next one lock the table, for which the schema change is already waiting.
-        let (writer, overwrite) =
-            (cluster.at[1], format!("update h set v = v + 1 where id = {read}"));
-        for _ in 0..145 {
-            if cluster.world.is_ready(writer, ConnId(2)) {
-                cluster.world.query(writer, ConnId(2), &overwrite);
-            }
-            cluster.world.run(Duration::from_millis(50));
-        }
+        cluster.run(&format!("{ROWS}\n a: begin => BEGIN"));
+        // The sixth conflict, after 7.5 seconds, makes the next replay lock the table.
+        contend_with_slow_claim(cluster, 1.5, Duration::from_millis(7_250));
         cluster.run(
             "c: alter table h add x int => ...
              b: update h set v = v + 5 where id = $2 => ...",
@@ -365,6 +366,24 @@ fn a_claim_that_keeps_conflicting_does_not_deadlock_with_a_schema_change() {
              b => UPDATE 1
              c: VALUES_OF h where id = $2 => <5>",
         );
+    });
+}
+
+#[test]
+fn a_claim_survives_a_schema_change_after_many_conflicts() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             c: create view one as select 1 as x => CREATE VIEW
+             a: begin; select x from one => SELECT 1"
+        ));
+        // The replay that begins after 8 seconds notices the change after 12.
+        contend_with_slow_claim(cluster, 4.0, Duration::from_secs(7));
+        cluster.run("b: update h set v = v + 5 where id = $2 => ...");
+        cluster.world.run(Duration::from_secs(2));
+        cluster.run("c: create or replace view one as select 2 - 1 as x => CREATE VIEW");
+        cluster.world.run(Duration::from_secs(8));
+        cluster.run("a => COMMIT\n b => UPDATE 1\n c: VALUES_OF h where id = $2 => <5>");
     });
 }
 
