@@ -77,6 +77,8 @@ pub struct Node {
     pub clock_offset_us: i64,
     /// Whether opening a spill file fails with "no space".
     pub fail_spill_open: bool,
+    /// Whether the files of cold tables cannot be created, for lack of space.
+    pub fail_cold_create: bool,
     /// The number of further reads of cold files that never complete.
     pub hung_reads: usize,
     /// Whether opening the peer file fails with an I/O error.
@@ -106,6 +108,13 @@ impl Node {
                 Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Open { path, .. } if self.fail_spill_open && path.starts_with("temporary/") => {
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
+            }
+            DiskOp::Open { path, mode, .. }
+                if self.fail_cold_create
+                    && *mode != OpenMode::Existing
+                    && path.starts_with("cold/") =>
+            {
                 Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Allocate { .. } if self.fail_wal_allocate => {
@@ -228,6 +237,7 @@ impl World {
             write_time: MS / 5,
             clock_offset_us: 0,
             fail_spill_open: false,
+            fail_cold_create: false,
             hung_reads: 0,
             fail_peer_file_open: false,
             ring_reached_requests: BTreeMap::new(),

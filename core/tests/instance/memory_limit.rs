@@ -596,3 +596,25 @@ fn restarted_replica_is_not_reported_as_full_before_it_knows_the_other_limits() 
     assert!(world.state(follower, |state| state.replication.is_replica_full()));
     assert_eq!(metric(&mut world, follower, "basalt_replica_full"), 0);
 }
+
+#[test]
+fn replica_whose_write_buffers_wait_for_disk_space_does_not_ask_for_memory() {
+    const LIMIT: u64 = 4 << 20;
+    let mut world = with_small_replicas(1, &[]);
+    let create = "create table c (id serial primary key, v text) using vinyl";
+    let insert = "insert into c (v) select repeat('x', 4000) from generate_series(1, 100)";
+    world.expect(0, CONN, &[(create, "CREATE")]);
+    (0..14).for_each(|_| world.expect(0, CONN, &[(insert, "INSERT 0 100")]));
+    world.kill(0);
+    let node = &mut world.nodes[0];
+    node.config.limits.cold = basalt_core::config::ColdLimits::for_memory(LIMIT);
+    (node.config.limits.memory, node.fail_cold_create) = (LIMIT, true);
+    world.start(0);
+    world.run(world.nodes[0].config.times.leader_wait_timeout);
+    assert!(world.state(0, |state| state.replication.is_replica_full()));
+    assert_eq!(metric(&mut world, 0, "basalt_replica_full"), 0);
+    world.nodes[0].fail_cold_create = false;
+    world.run(Duration::from_secs(5));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("select concat('<', count(*), '>') from c", "<1400>")]);
+}

@@ -60,7 +60,7 @@ impl ColdState {
         let (backlog, now) = (self.backlog(env, replicas), env.now.mono);
         let Some(shard) = &mut replicas.shard else { return };
         // A replica that cannot flush must still finish its recovery, or it could not drop a table.
-        let is_stuck = self.has_flush_failed && !shard.has_replayed();
+        let is_stuck = self.has_flush_failed() && !shard.has_replayed();
         shard.is_apply_paused = self.is_repairing || backlog == FULL && !is_stuck;
         let (throttle, growth) = (&mut self.throttle, shard.store.cold_growth());
         let written = growth.saturating_sub(std::mem::replace(&mut throttle.growth, growth));

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use basalt_base::{GroupId, TableId};
+use basalt_runtime::DiskErrorKind;
 use basalt_storage::cold::{Eviction, Flush, FlushHorizon, IndexBuildStep};
 use basalt_storage::lsm::{LsmError, Pins};
 use basalt_storage::{AsOf, Store};
 
 use super::admission::share;
 use super::compaction::{self, RETRY_DELAY, next_slice};
-use super::state::ColdState;
+use super::state::{ColdState, FlushFailure};
 use crate::context::env::Env;
 use crate::context::replicas::Replicas;
 use crate::context::state::InstanceHandle;
@@ -38,10 +39,14 @@ pub fn start(instance: &InstanceHandle) {
 async fn run(instance: InstanceHandle) {
     let result = work(&instance).await;
     let state = &mut *instance.borrow_mut();
-    (state.cold.is_flushing, state.cold.has_flush_failed) = (false, result.is_err());
+    (state.cold.is_flushing, state.cold.flush_failure) = (false, None);
     if let Err(error) = result {
         tracing::warn!(%error, "could not flush or index a cold table");
         state.cold.flush_not_before = state.env.now.mono + RETRY_DELAY;
+        state.cold.flush_failure = Some(match &error {
+            LsmError::Disk(error) if error.kind == DiskErrorKind::NoSpace => FlushFailure::NoSpace,
+            _ => FlushFailure::Other,
+        });
         state.disk_space.note_write_error(&error);
     }
 }
@@ -215,7 +220,7 @@ impl ColdState {
     ) -> bool {
         let is_small =
             replicas.cold_buffer_bytes() < env.config.limits.cold.flush_at / SNAPSHOT_FLUSH_DIVISOR;
-        if group == GroupId::RING || is_small || self.has_flush_failed {
+        if group == GroupId::RING || is_small || self.has_flush_failed() {
             return true;
         }
         let round = *self.round_before_snapshot.get_or_insert(self.flush_rounds + 1);

@@ -22,7 +22,8 @@ pub struct ColdState {
     pub(super) is_flushing: bool,
     /// Whether the write buffers are to be flushed, whatever their size.
     pub(super) is_flush_requested: bool,
-    pub(super) has_flush_failed: bool,
+    /// The cause if the last run of the flush task has failed.
+    pub(super) flush_failure: Option<FlushFailure>,
     pub(super) flush_not_before: Mono,
     /// The number of completed rounds, each of which flushes all tables.
     pub(super) flush_rounds: u64,
@@ -66,6 +67,13 @@ pub struct Throttle {
     pub(super) delayed_ns: u64,
 }
 
+/// The cause of a failed flush.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlushFailure {
+    NoSpace,
+    Other,
+}
+
 impl ColdState {
     /// Creates the state of a process. `names` generates its file names.
     pub fn new(disk: &DiskHandle, limits: ColdLimits, names: Rng, work: &WorkMeter) -> ColdState {
@@ -80,7 +88,7 @@ impl ColdState {
             space: FileSpace::new(Box::new(disk.clone()), options, names, work),
             is_flushing: false,
             is_flush_requested: false,
-            has_flush_failed: false,
+            flush_failure: None,
             flush_not_before: Mono::default(),
             flush_rounds: 0,
             round_before_snapshot: None,
@@ -115,7 +123,12 @@ impl ColdState {
 
     /// Returns whether the last run of the flush task has ended with an error.
     pub fn has_flush_failed(&self) -> bool {
-        self.has_flush_failed
+        self.flush_failure.is_some()
+    }
+
+    /// Returns whether the write buffers stay in memory because the disk is full.
+    pub fn awaits_disk_space(&self) -> bool {
+        self.flush_failure == Some(FlushFailure::NoSpace)
     }
 
     /// Returns whether the throttle is delaying the writes to cold tables.

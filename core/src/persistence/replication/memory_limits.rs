@@ -79,6 +79,7 @@ pub fn advance(state: &mut State) {
         // A new replica learns the membership only from its first snapshot.
         voters.extend(leader);
     }
+    let own_max = shard.row_bytes_max;
     let own = measure(state);
     let (own_id, links) = (state.env.instance_id(), &state.rpc.reachability);
     let memory_of = |id: InstanceId| if id == own_id { Some(own) } else { links.memory_of(id) };
@@ -103,7 +104,12 @@ pub fn advance(state: &mut State) {
     let rows = state.replicas.row_bytes();
     let is_full = limits.is_leader_too_large || exceeds(rows) || is_stuck;
     let was_reported = limits.is_full && !limits.is_provisional;
-    (limits.is_full, limits.is_provisional) = (is_full, needed.is_none() && !is_stuck);
+    // Write buffers that wait for a full disk call for more disk space, and not for more memory.
+    let awaits_disk = state.cold.awaits_disk_space()
+        && !limits.is_leader_too_large
+        && rows.saturating_sub(state.replicas.cold_buffer_bytes()) <= capacity.unwrap_or(own_max);
+    let awaits_limits = needed.is_none() && !is_stuck;
+    (limits.is_full, limits.is_provisional) = (is_full, awaits_limits || awaits_disk);
     log_transition(was_reported, is_full && !limits.is_provisional);
     if exceeds(rows / PRESSURE_PERCENT * 100) {
         state.memory.begin_pressure(&state.env);

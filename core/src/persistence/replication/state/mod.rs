@@ -62,7 +62,8 @@ pub struct ReplicaLimits {
     /// Whether the leader's rows or the local ones exceed `capacity`, or the log has long waited
     /// for memory.
     pub(super) is_full: bool,
-    /// Whether `is_full` may end as soon as the limits of the other replicas are known.
+    /// Whether `is_full` may end as soon as the limits of the other replicas are known, or the
+    /// disk has room for a flush.
     pub(super) is_provisional: bool,
     /// The index of the newest snapshot, and the memory that its rows take in bytes.
     pub(super) snapshot: (LogIndex, u64),
@@ -96,8 +97,8 @@ impl ReplicationState {
         self.limits.is_full
     }
 
-    /// Returns whether the replica is full and an operator must act, unlike one that has just
-    /// started and does not know yet that the quorum needs it.
+    /// Returns whether the replica is full and needs a higher limit, unlike one that waits for
+    /// disk space, or has just started and does not know yet that the quorum needs it.
     pub fn needs_more_memory(&self) -> bool {
         self.limits.is_full && !self.limits.is_provisional
     }
