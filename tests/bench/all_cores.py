@@ -18,14 +18,14 @@ import tempfile
 
 from tests.bench import servers
 from tests.bench.counts import workloads
-from tests.bench.results import Table, alternate
+from tests.bench.results import Table, alternate, median_ratio
 from tests.harness.cluster import Cluster
 from tests.harness.process import run
 
 CLIENTS = 64
 # The time, in seconds, within which mirrors of these tables appear under load.
 MIRROR_TIME = 3
-SCRIPT = r"""\set author random(1, 1950)
+SCRIPT = r"""\set author random(1, 1800)
 \set tenth random(1, 10)
 \if :tenth = 1
 UPDATE author SET karma = karma + 1 WHERE id = :author;
@@ -34,14 +34,15 @@ SELECT {};
 \endif
 """
 JOIN = "FROM author a JOIN post p ON p.author = a.id WHERE a.id"
+SUMMARY = f"count(*), sum(a.karma), max(p.title) {JOIN} BETWEEN :author AND :author + "
 SCRIPTS = {
     "Joins of 10 rows and 10% updates": SCRIPT.format(
         f"a.name, p.id, p.title {JOIN} = :author ORDER BY p.id DESC LIMIT 5"
     ),
-    "Joins of 500 rows and 10% updates": SCRIPT.format(
-        f"count(*), sum(a.karma), max(p.title) {JOIN} BETWEEN :author AND :author + 49"
-    ),
+    "Joins of 500 rows and 10% updates": SCRIPT.format(SUMMARY + "49"),
+    "Joins of 2,000 rows and 10% updates": SCRIPT.format(SUMMARY + "199"),
 }
+ONE_CORE, ALL_CORES = "Basalt, one core", "Basalt, all cores"
 
 
 @dataclasses.dataclass
@@ -61,8 +62,8 @@ def start_basalt(stack, title, numbers):
     return Side(title, node.url())
 
 
-def median_rates(sides, script, args):
-    """Returns the statements per second of each side, by its title."""
+def measure(sides, script, args):
+    """Returns the statements per second of each side by its title, and the gain from all cores."""
 
     def rate(side, seconds):
         with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
@@ -75,7 +76,8 @@ def median_rates(sides, script, args):
     for side in sides:
         rate(side, MIRROR_TIME)
     rounds = alternate(args.rounds, sides, lambda side: rate(side, args.seconds))
-    return {title: statistics.median(rates) for title, rates in rounds.items()}
+    medians = {title: statistics.median(rates) for title, rates in rounds.items()}
+    return medians | {"Ratio to one core": median_ratio(rounds[ALL_CORES], rounds[ONE_CORE])}
 
 
 def main():
@@ -89,14 +91,14 @@ def main():
     with contextlib.ExitStack() as stack:
         (postgres,) = stack.enter_context(servers.running(servers.Postgres))
         sides = [
-            start_basalt(stack, "Basalt, one core", None),
-            start_basalt(stack, "Basalt, all cores", sorted(os.sched_getaffinity(0))),
+            start_basalt(stack, ONE_CORE, None),
+            start_basalt(stack, ALL_CORES, sorted(os.sched_getaffinity(0))),
             Side(postgres.title, postgres.url()),
         ]
         for side in sides:
             workloads.load(side.url, is_sharded=False, only_posts=True)
         for title, script in SCRIPTS.items():
-            table.add(title, median_rates(sides, script, args))
+            table.add(title, measure(sides, script, args))
     table.publish()
 
 
