@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Uncorrelated subqueries run before the main statement, and so do the CTEs that write or lock
-//! rows. Other CTEs run on demand. As in PostgreSQL, a data-modifying CTE that is
+//! rows, or only change settings. Other CTEs run on demand. A data-modifying CTE that is
 //! never referenced runs last. All of them read the same snapshot and share one write set per
 //! table. Foreign keys are checked at the end.
 //!

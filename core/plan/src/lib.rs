@@ -254,6 +254,9 @@ pub struct Subquery {
     pub plan: Plan,
     /// Whether it runs after the main plan, as an unreferenced data-modifying CTE does.
     pub runs_after_main: bool,
+    /// Whether it is a CTE that [calls `set_config`](Logical::is_set_config_call). It runs before
+    /// the main plan whatever the join order, because that plan's policies may read the setting.
+    pub changes_settings: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

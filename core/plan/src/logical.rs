@@ -525,6 +525,13 @@ impl Logical {
         Logical::Values { width: 0, rows: vec![Vec::new()] }
     }
 
+    /// Returns whether this is a query without `FROM` that calls `set_config`.
+    pub fn is_set_config_call(&self) -> bool {
+        let Logical::Project { input, exprs } = self else { return false };
+        let calls_it = |expr: &Expr| expr.has_call(|function| function.name == "set_config");
+        input.is_one_row() && exprs.iter().any(calls_it)
+    }
+
     /// Returns whether this is [`Logical::one_row`].
     pub fn is_one_row(&self) -> bool {
         matches!(self, Logical::Values { width: 0, rows } if rows.len() == 1)

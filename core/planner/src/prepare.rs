@@ -582,7 +582,9 @@ impl<'a> Planner<'a> {
                 (plan, !is_referenced)
             }
         };
-        Subquery { kind: subquery.kind, plan, runs_after_main }
+        let changes_settings = subquery.kind == SubqueryKind::Rows
+            && matches!(&subquery.body, SubqueryBody::Query(plan) if plan.is_set_config_call());
+        Subquery { kind: subquery.kind, plan, runs_after_main, changes_settings }
     }
 
     /// Plans a bound query or DML statement. Returns the plan and its result columns, if any.

@@ -42,6 +42,9 @@ pub(crate) fn is_on_demand(prepared: &Prepared, subquery: &Subquery) -> bool {
     let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind) else {
         return false;
     };
+    if subquery.changes_settings {
+        return false;
+    }
     let access = &prepared.access;
     let locks_rows = |node: &&Physical| matches!(node, Physical::LockRows { .. });
     let has_no_calls = || {

@@ -153,7 +153,7 @@ impl<'a> Runner<'a, '_> {
         Ok(CommandTag::Select(count))
     }
 
-    /// Runs the data-modifying CTEs that come before the main plan, or those that come after it.
+    /// Runs the CTEs with effects that come before the main plan, or those that come after it.
     fn run_modifying_ctes(
         &self,
         after_main: bool,
@@ -165,6 +165,8 @@ impl<'a> Runner<'a, '_> {
                 let mut rows = RowStore::for_statement(prepared);
                 self.run_plan(&subquery.plan, writes, &mut StoreSink { rows: &mut rows, memory })?;
                 self.state.cte_rows.set(param, rows)?;
+            } else if subquery.changes_settings && !after_main {
+                self.drive(|context| self.state.cte_rows.complete(param, context))?;
             }
         }
         Ok(())

@@ -203,6 +203,7 @@ impl Binder<'_> {
             self.subqueries.len() - 1
         });
         let max_inlined_uses = match cte.materialized {
+            _ if bound.plan.is_set_config_call() => 0,
             _ if is_volatile => 1,
             Some(true) => 0,
             // A chain of CTEs that each read the previous one twice would double at each level.
