@@ -78,6 +78,21 @@ fn run_survives_a_change_of_the_leader_but_not_the_loss_of_its_instance() {
 }
 
 #[test]
+fn every_job_runs_although_more_are_due_than_can_run_at_once() {
+    // The slow jobs outlast the time for which a poll waits for room.
+    for (command, seconds) in [("select 1", 2), ("select pg_sleep(0.9)", 4)] {
+        let mut world = replica_sets(1);
+        let schedule = format!(
+            "select count(cron.schedule('1 second', '{command}')) from generate_series(1, 70)"
+        );
+        start_job(&mut world, 0, &schedule);
+        world.run(Duration::from_secs(seconds));
+        let jobs = "select concat('<', count(distinct jobid), '>') from cron.job_run_details";
+        world.expect(0, A, &[(jobs, "<70>")]);
+    }
+}
+
+#[test]
 fn failing_job_is_reported_until_it_succeeds() {
     let mut world = replica_sets(2);
     start_job(&mut world, 0, "select cron.schedule('tick', '1 second', 'select 1 / 0')");

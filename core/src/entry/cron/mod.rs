@@ -39,8 +39,19 @@ use crate::user_code::background;
 const CATCH_UP_US: i64 = HOUR_MICROS;
 /// The number of jobs that an instance runs at once. Further ones wait.
 const RUNNING_MAX: usize = 32;
+/// The time for which a poll waits for runs to end so that it can start further jobs, and the
+/// interval at which it checks. The remaining jobs are left to the next poll.
+const START_PERIOD: Duration = Duration::from_millis(500);
+const START_INTERVAL: Duration = Duration::from_millis(2);
 /// The work of finding a job's last occasion, in units of rows read.
 const ROWS_PER_JOB: usize = 16;
+
+/// A job that is to run. Both times are in microseconds since 2000-01-01 UTC.
+struct DueJob {
+    key: JobKey,
+    handled_until: i64,
+    occasion: i64,
+}
 
 /// Polls the databases that this instance schedules, at the start of each second.
 pub fn advance(instance: &InstanceHandle) {
@@ -68,12 +79,15 @@ pub fn advance(instance: &InstanceHandle) {
     }
 }
 
+fn may_start_jobs(state: &State) -> bool {
+    background::may_run(state)
+        && background::pause_of(state, BackgroundWork::Jobs).is_none()
+        && !state.clients.is_draining()
+}
+
 /// Returns the databases whose jobs this instance may start now.
 fn scheduled_databases(state: &State) -> BTreeSet<DatabaseId> {
-    let may_start = background::may_run(state)
-        && background::pause_of(state, BackgroundWork::Jobs).is_none()
-        && !state.clients.is_draining();
-    let Some(ring) = state.replicas.ring.as_ref().filter(|_| may_start) else {
+    let Some(ring) = state.replicas.ring.as_ref().filter(|_| may_start_jobs(state)) else {
         return BTreeSet::new();
     };
     let (catalog, map) = (&ring.state.catalog, &state.replicas.bucket_map);
@@ -123,7 +137,7 @@ async fn poll(instance: &InstanceHandle, database: DatabaseId) -> SqlResult<Vec<
     let jobs = tables.jobs().await?;
     terminate_removed(&instance.borrow(), database, &jobs);
     let zone = time_zone(&instance.borrow());
-    let (mut failing, mut foreign) = (Vec::new(), Vec::new());
+    let (mut failing, mut foreign, mut due) = (Vec::new(), Vec::new(), Vec::new());
     for job in &jobs {
         instance.borrow().env.charge_rows(ROWS_PER_JOB);
         wait::yield_if_slice_spent(instance).await;
@@ -134,10 +148,11 @@ async fn poll(instance: &InstanceHandle, database: DatabaseId) -> SqlResult<Vec<
         // The triggers of `cron.job` may have been disabled while it was loaded.
         if job.handled_until.is_none() {
             tables.add_progress(job.id).await?;
-        } else if job.is_active && !start_if_due(instance, key, job, &zone) {
+        } else if job.is_active && !add_if_due(&instance.borrow(), key, job, &zone, &mut due) {
             failing.push(job.id);
         }
     }
+    start_runs(instance, due).await;
     if !foreign.is_empty() {
         end_lost_runs(tables, &foreign).await?;
     }
@@ -153,9 +168,14 @@ fn time_zone(state: &State) -> TimeZone {
     name.and_then(|name| TimeZone::from_name(&name)).unwrap_or_else(TimeZone::utc)
 }
 
-/// Starts a run of the active `job` if it is due and idle. Returns whether the job is healthy.
-fn start_if_due(instance: &InstanceHandle, key: JobKey, job: &Job, zone: &TimeZone) -> bool {
-    let state = &mut *instance.borrow_mut();
+/// Adds the active `job` to `due` if it is idle and has an occasion. Returns whether it is healthy.
+fn add_if_due(
+    state: &State,
+    key: JobKey,
+    job: &Job,
+    zone: &TimeZone,
+    due: &mut Vec<DueJob>,
+) -> bool {
     let Ok(schedule) = Schedule::parse(&job.schedule) else { return false };
     // The poll has waited, so the clock may have jumped since it began.
     let checked = state
@@ -167,17 +187,35 @@ fn start_if_due(instance: &InstanceHandle, key: JobKey, job: &Job, zone: &TimeZo
     else {
         return !job.has_failed;
     };
-    let running = &mut state.cron.running;
-    let is_idle = job.run.is_none() && !running.contains_key(&key) && running.len() < RUNNING_MAX;
+    let is_idle = job.run.is_none() && !state.cron.running.contains_key(&key);
     if is_idle
         && let Some(occasion) =
             schedule.last_occasion(handled_until.max(now - CATCH_UP_US), now, zone)
     {
-        running.insert(key, None);
-        state.env.spawner.spawn(run::run(instance.clone(), key, occasion));
+        due.push(DueJob { key, handled_until, occasion });
     }
     // After the correction of a clock that was ahead, the job would be silent until that time.
     !job.has_failed && handled_until <= now + MINUTE_MICROS
+}
+
+/// Starts the `due` jobs as room for their runs becomes free, for at most [`START_PERIOD`].
+async fn start_runs(instance: &InstanceHandle, mut due: Vec<DueJob>) {
+    // In the order of their IDs, jobs that are always due would keep the later ones from running.
+    due.sort_by_key(|job| job.handled_until);
+    let deadline = instance.borrow().env.now.mono + START_PERIOD;
+    for DueJob { key, occasion, .. } in due {
+        while instance.borrow().cron.running.len() >= RUNNING_MAX {
+            wait::pause_for(instance, START_INTERVAL).await;
+            let state = &*instance.borrow();
+            if state.env.now.mono >= deadline || !may_start_jobs(state) {
+                return;
+            }
+        }
+        let state = &mut *instance.borrow_mut();
+        let earlier = state.cron.running.insert(key, None);
+        assert!(earlier.is_none(), "only one poll at a time starts {key:?}");
+        state.env.spawner.spawn(run::run(instance.clone(), key, occasion));
+    }
 }
 
 /// Terminates the local runs of the jobs of `database` that are no longer among the active `jobs`.
