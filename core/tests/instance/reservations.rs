@@ -103,7 +103,8 @@ fn a_new_query_delays_no_writer_and_takes_turns_only_until_it_is_known() {
             "c: insert into h values ($1, 10) => INSERT
              a: begin; {read} => <10>
              c: update h set v = 11 => UPDATE 1
-             b: begin; {read} => ..."
+             b: begin => BEGIN
+             b: {read} => ..."
         ));
         // The activity of the holder does not prolong the wait.
         cluster.run(&format!("a: {read} => <10>\n").repeat(6));
