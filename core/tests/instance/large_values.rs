@@ -319,9 +319,13 @@ fn trigger_gets_the_large_values_that_it_uses() {
             as $$ declare r record; begin {body}; end $$"
         ));
     };
-    define(&mut session, "new.seen := old.seen + 1; return new");
+    // A transaction is charged for the whole of a row that it writes, so there is room for one.
+    change_limits(&mut session.world, |limits| limits.statement_memory = 1280 << 10);
+    define(&mut session, "new.seen := length(new.a); return new");
     session.examine("create trigger f before update on d for each row execute function f()");
     let update = "update d set views = views + 1 where id = 1";
+    session.expect(update, "53200");
+    define(&mut session, "new.seen := old.seen + 1; return new");
     session.examine(update);
     session.examine("update d set views = views + n from s where s.id = d.id");
     assert_is_whole(&mut session, 2);
