@@ -602,9 +602,10 @@ fn replica_whose_write_buffers_wait_for_disk_space_does_not_ask_for_memory() {
     const LIMIT: u64 = 4 << 20;
     let mut world = with_small_replicas(1, &[]);
     let create = "create table c (id serial primary key, v text) using vinyl";
-    let insert = "insert into c (v) select repeat('x', 4000) from generate_series(1, 100)";
+    // Larger inserts would be logged as intents, which cannot be flushed.
+    let insert = "insert into c (v) select repeat('x', 4000) from generate_series(1, 10)";
     world.expect(0, CONN, &[(create, "CREATE")]);
-    (0..14).for_each(|_| world.expect(0, CONN, &[(insert, "INSERT 0 100")]));
+    (0..140).for_each(|_| world.expect(0, CONN, &[(insert, "INSERT 0 10")]));
     world.kill(0);
     let node = &mut world.nodes[0];
     node.config.limits.cold = basalt_core::config::ColdLimits::for_memory(LIMIT);
