@@ -96,6 +96,16 @@ fn a_changed_answer_fails_and_names_both_statements() {
 }
 
 #[test]
+fn a_conflict_shows_the_statement_of_a_routine_as_it_was_written() {
+    Cluster::one_replica_set().run(&format!(
+        "{ROWS}
+         a: begin; VALUES_OF h where id = $1 => <10>
+         b: do $$ declare k int := $1; begin update h set v = 0 where id = k; end $$ => DO
+         a: update h set v = 11 where id = $1 => wrote the row with: update h set"
+    ));
+}
+
+#[test]
 fn an_error_that_the_client_has_seen_must_occur_again() {
     on_both(|cluster| {
         cluster.run(&format!(

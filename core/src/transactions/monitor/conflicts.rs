@@ -14,7 +14,7 @@ use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::conflicts::{self, ConflictKey, ConflictRecord, ConflictTotals};
 use basalt_cluster::lock_wait_news::LockWaitNews;
 use basalt_cluster::statistics::StatementKey;
-use basalt_parser::normalize;
+use basalt_parser::{Variables, normalize};
 use basalt_runtime::Lane;
 use basalt_session::{Conflict, SessionContext};
 use basalt_shard::row_locks::LockKey;
@@ -99,9 +99,11 @@ impl State {
     ) -> (Arc<str>, Option<Arc<str>>) {
         let key = ConflictKey { statement, rival: rival.map(|of| (of.user, of.query_id)), table };
         let recent = &mut self.monitor.conflicts.recent;
+        // The statement of a routine has a prefix that declares its variables.
+        let shown = |text: &str| -> Arc<str> { normalize(Variables::statement_of(text)).into() };
         let texts = match recent.pairs.get(&key) {
             Some(known) => (known.text.clone(), known.rival_text.clone()),
-            None => (normalize(text).into(), rival.map(|of| normalize(&of.text).into())),
+            None => (shown(text), rival.map(|of| shown(&of.text))),
         };
         let ((text, rival_text), last_at) = (texts.clone(), self.env.now.wall.since_2000());
         recent.add(key, ConflictRecord { text, rival_text, last_at, ..counts });
