@@ -71,6 +71,7 @@ mod large_commit;
 mod large_statements;
 mod large_transactions;
 mod large_values;
+mod learned_reservations;
 mod live_copy;
 mod load_balancing;
 mod load_budgets;

@@ -3,6 +3,8 @@
 //! An instance learns them by query ID from the journals of all its sessions. A commit teaches it
 //! before there has been any conflict, and a failed replay also teaches it the reads that only other
 //! transactions overwrite. A lesson is forgotten after a number of commits that do not confirm it.
+//! A reservation prevents the very failures that would confirm it, so a query that fails again after
+//! its lesson was forgotten keeps the next one for much longer.
 //!
 //! No lesson can protect the first transactions, such as those after a restart. A lookup by key
 //! therefore reserves [tentatively](Reservation::TENTATIVE) until a block with it has ended.
@@ -21,6 +23,8 @@ use crate::execution::is_plain_query;
 const QUERIES_MAX: usize = 1_000;
 /// A reservation holds for this multiple of the usual time to the commit.
 const HOLD_FACTOR: u64 = 10;
+/// A query keeps the lesson of a failure this many times longer after each one that it has forgotten.
+const RELAPSE_FACTOR: u32 = 16;
 /// The number of executions after which a query is no longer new, even if no journal has kept it.
 const TENTATIVE_EXECUTIONS: u8 = 64;
 /// The number of queries that are remembered as seen. All become new again if there are more.
@@ -51,7 +55,10 @@ impl Lesson {
 
 #[derive(Debug, Default)]
 struct Contested {
+    /// The tables whose reads are reserved.
     tables: TableFilter,
+    /// All tables that the query has read in the blocks from which it has learned.
+    reads: TableFilter,
     lesson: Lesson,
     credit: u32,
     /// The moving average of the time from the query to its commit, in microseconds.
@@ -64,6 +71,8 @@ pub(crate) struct ContestedReads {
     queries: BTreeMap<i64, Contested>,
     /// The number of further executions of each seen query that reserve tentatively.
     seen: BTreeMap<i64, u8>,
+    /// The number of times that the lesson of each query's failure has been forgotten.
+    forgotten_failures: BTreeMap<i64, u32>,
 }
 
 /// Returns whether `prepared` reads tables only by their primary or unique keys.
@@ -91,9 +100,14 @@ impl ContestedReads {
     /// Returns the reservation that `prepared` should make, if any.
     #[inline]
     pub(super) fn reservation(&self, prepared: &Prepared) -> Option<Reservation> {
-        let Contested { tables, lesson, usual_us, .. } = self.queries.get(&prepared.query_id)?;
+        let Contested { tables, reads, lesson, usual_us, .. } =
+            self.queries.get(&prepared.query_id)?;
+        // The same text names other tables in a copy of the database, in another schema, or after
+        // a restore. Which of them are contested is not known yet.
+        let read = TableFilter::of(&prepared.access.relations.reads);
+        let tables = if read & *reads == read { *tables } else { *tables | read };
         let hold_ms = (usual_us / 1_000 * HOLD_FACTOR).max(lesson.hold_ms_min());
-        let reservation = Reservation::new(*tables, hold_ms);
+        let reservation = Reservation::new(tables, hold_ms);
         // Such a query waits for its row locks, and those may well be shared.
         let wait_ms = if *lesson == Lesson::LockedRange { 0 } else { reservation.wait_ms };
         Some(Reservation { wait_ms, ..reservation })
@@ -136,7 +150,7 @@ impl ContestedReads {
             } else if let Some(known) = self.queries.get_mut(&prepared.query_id) {
                 known.credit -= 1;
                 if known.credit == 0 {
-                    self.queries.remove(&prepared.query_id);
+                    self.forget(prepared.query_id);
                 }
             }
             // Some applications make sure in every transaction that a row exists.
@@ -149,6 +163,16 @@ impl ContestedReads {
     /// Learns that the answer of `step` has changed because of a write to one of `tables`.
     pub(super) fn learn_from_failure(&mut self, step: &Step, tables: TableFilter, now: i64) {
         self.learn(step, tables, Lesson::Failure, now);
+    }
+
+    /// Forgets the lesson of the query `id`, whose credit has run out.
+    fn forget(&mut self, id: i64) {
+        if self.queries.remove(&id).is_some_and(|known| known.lesson == Lesson::Failure) {
+            if self.forgotten_failures.len() > SEEN_MAX {
+                self.forgotten_failures.clear();
+            }
+            *self.forgotten_failures.entry(id).or_default() += 1;
+        }
     }
 
     fn learn(&mut self, step: &Step, tables: TableFilter, lesson: Lesson, now: i64) {
@@ -166,8 +190,14 @@ impl ContestedReads {
         let first = || Contested { usual_us: took_us, ..Contested::default() };
         let known = self.queries.entry(id).or_insert_with(first);
         known.tables = known.tables | tables;
+        known.reads = known.reads | TableFilter::of(&step.prepared.access.relations.reads);
         known.lesson = known.lesson.max(lesson);
         known.credit = known.lesson.credit();
+        if known.lesson == Lesson::Failure
+            && let Some(relapses) = self.forgotten_failures.get(&id)
+        {
+            known.credit = known.credit.saturating_mul(RELAPSE_FACTOR.saturating_pow(*relapses));
+        }
         known.usual_us = known.usual_us - known.usual_us / 8 + took_us / 8;
     }
 }

@@ -1,0 +1,46 @@
+//! Tests of the reservations that an instance has learned: their tables, their order, and how long
+//! it remembers them.
+
+use super::isolation::{Cluster, on_both};
+
+const READ: &str = "c: begin; VALUES_OF h where id = $1 => SELECT 1";
+const OVERWRITE: &str = "b: update h set v = v + 1 where id = $1";
+
+/// Asserts that [`READ`] delays a writer of its row.
+fn assert_reserves(cluster: &mut Cluster) {
+    cluster.run(&format!("{READ}\n {OVERWRITE} => ...\n c: commit => COMMIT\n b => UPDATE 1"));
+}
+
+#[test]
+fn a_query_also_reserves_another_table_of_the_same_name() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "c: insert into h values ($1, 10) => INSERT
+             {READ}
+             c: update h set v = 11 where id = $1; commit => COMMIT
+             c: alter table h rename to original => ALTER TABLE
+             c: create table h (id int primary key, v int) => CREATE TABLE
+             c: insert into h table original => INSERT 0 1"
+        ));
+        assert_reserves(cluster);
+    });
+}
+
+#[test]
+fn a_query_that_fails_again_is_remembered_for_longer() {
+    let mut cluster = Cluster::one_replica_set();
+    cluster.run("c: insert into h values ($1, 10) => INSERT");
+    let blocks = "begin; VALUES_OF h where id = $1; commit; ".repeat(50);
+    // The second failure shows that the first one has been forgotten.
+    for _ in 0..2 {
+        cluster.run(&format!(
+            "{READ}
+             {OVERWRITE} => UPDATE 1
+             c: update t set v = v + 1; commit => 40001
+             c: rollback => ROLLBACK"
+        ));
+        assert_reserves(&mut cluster);
+        cluster.run(&format!("c: {blocks} => COMMIT\n").repeat(21));
+    }
+    assert_reserves(&mut cluster);
+}
