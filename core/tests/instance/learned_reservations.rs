@@ -27,6 +27,29 @@ fn a_query_also_reserves_another_table_of_the_same_name() {
 }
 
 #[test]
+fn a_scan_waits_for_a_reserved_key_on_every_leader() {
+    on_both(|cluster| {
+        cluster.run(
+            "c: insert into h values ($1, 0), ($2, 0), ($3, 0) => INSERT
+             a: begin; VALUES_OF h where id = $1 => <0>
+             a: update h set v = 0 where id = $1; commit => COMMIT
+             b: begin; VALUES_OF h => <0 0 0>
+             b: update h set v = 0 where id = $1; commit => COMMIT",
+        );
+        for (key, values) in [("$1", "<1 0 0>"), ("$2", "<1 1 0>"), ("$3", "<1 1 1>")] {
+            cluster.run(&format!(
+                "a: begin; VALUES_OF h where id = {key} => <0>
+                 b: begin => BEGIN
+                 b: VALUES_OF h => ...
+                 a: update h set v = 1 where id = {key}; commit => COMMIT
+                 b => {values}
+                 b: commit => COMMIT"
+            ));
+        }
+    });
+}
+
+#[test]
 fn a_query_that_fails_again_is_remembered_for_longer() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run("c: insert into h values ($1, 10) => INSERT");

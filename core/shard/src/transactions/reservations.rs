@@ -23,8 +23,9 @@
 //!
 //! **A reservation is only a hint: validation decides what commits.** Every wait therefore ends
 //! without an error, after its time limit or as soon as it is found to be part of a cycle. A scan
-//! visits all leaders at once and would form one regularly, so it queues only at the owner of its
-//! first bucket.
+//! visits all leaders at once and would form one regularly, so it queues after other ranges only at
+//! the owner of its first bucket. It waits for a reserved key on any leader, because the holder of
+//! that key can write it without a turn.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -90,10 +91,14 @@ impl Transactions {
         {
             let deadline = since + millis(terms.wait_ms);
             let queues_here = reads.scan_starts().all(|bucket| shard.ledger.owns(bucket));
-            let reserved = queues_here.then(|| {
-                self.first_reservation(Some(id), now, deadline, |of| of.reads.overlaps(&wanted))
-            });
-            let turn = reserved.flatten().or_else(|| {
+            let is_ahead = |of: &Held| {
+                if queues_here {
+                    of.reads.overlaps(&wanted)
+                } else {
+                    of.reads.has_lookup_in(&wanted)
+                }
+            };
+            let turn = self.first_reservation(Some(id), now, deadline, is_ahead).or_else(|| {
                 // A stream of writers can keep a row locked for any length of time.
                 let until = deadline.min(since + hold.min(WRITE_DELAY_MAX));
                 let must_wait = now < until && !terms.is_tentative();

@@ -246,15 +246,21 @@ impl ReadSet {
     /// Returns whether both sets have a key of the same table or index. Reads that have reached one
     /// row through different indexes are not detected.
     pub fn overlaps(&self, other: &ReadSet) -> bool {
-        let has_in_ranges = |reads: &ReadSet, read: &PointRead| {
-            reads.index.as_ref().is_some_and(|index| index.has_key(read.table, read.key.as_slice()))
-        };
+        self.has_lookup_in(other)
+            || other.points.iter().any(|read| self.has_in_ranges(read))
+            || matches!((&self.index, &other.index), (Some(own), Some(its)) if own.overlaps(its))
+    }
+
+    /// Returns whether a key that this set has looked up is among the keys or ranges of `other`.
+    pub fn has_lookup_in(&self, other: &ReadSet) -> bool {
         let is_listed = |read: &PointRead| {
             other.points.iter().any(|theirs| theirs.is_of(read.table, read.key.as_slice()))
         };
-        self.points.iter().any(|read| is_listed(read) || has_in_ranges(other, read))
-            || other.points.iter().any(|read| has_in_ranges(self, read))
-            || matches!((&self.index, &other.index), (Some(own), Some(its)) if own.overlaps(its))
+        self.points.iter().any(|read| is_listed(read) || other.has_in_ranges(read))
+    }
+
+    fn has_in_ranges(&self, read: &PointRead) -> bool {
+        self.index.as_ref().is_some_and(|index| index.has_key(read.table, read.key.as_slice()))
     }
 
     /// Returns the first bucket of each table that was scanned as a whole.
