@@ -398,6 +398,22 @@ fn a_claim_survives_a_schema_change_after_many_conflicts() {
 }
 
 #[test]
+fn a_block_that_has_only_locked_commits_although_a_row_has_arrived() {
+    on_both(|cluster| {
+        cluster.run(&format!(
+            "{ROWS}
+             a: begin; select id from h where v = 30 order by id limit 1 for update => SELECT 0
+             b: begin; select id from h where v in (10, 30) for update => SELECT 1
+             c: insert into h values ($3, 30) => INSERT 0 1
+             c: update h set v = 11 where id = $1 => ...
+             a: commit => COMMIT
+             b: commit => COMMIT
+             c => UPDATE 1"
+        ));
+    });
+}
+
+#[test]
 fn a_commit_that_is_not_replayed_releases_its_locks() {
     for other in ["select 1", "select pg_advisory_lock(v) from h"] {
         on_both(|cluster| {

@@ -5,8 +5,8 @@
 //! consistent when they were sent, and the leaders are only notified. A transaction that wrote is
 //! committed by the leader that buffers its writes, and a new leader that does not have them
 //! reports a retryable failure. If the leader does not respond to the commit request, the outcome
-//! is [looked up](forwarded_write). A transaction that only locked rows also commits through the
-//! leader, because its client relies on the locks having been held until the commit.
+//! is [looked up](forwarded_write). A transaction that only locked rows also commits through its
+//! leaders, because its client relies on the locks having been held until the commit.
 //!
 //! A leader that knows of a newer catalog than the one in which the transaction's
 //! [definitions](self::definitions) were validated does not commit it, but keeps it open. The
@@ -69,6 +69,37 @@ fn has_only_read(transaction: &Transaction) -> bool {
     !transaction.has_written() && !transaction.has_locked()
 }
 
+/// Returns whether a serializable transaction has locked rows but changed nothing, and has received
+/// consistent results from its leaders.
+fn has_only_locked(transaction: &Transaction) -> bool {
+    let is_on_follower =
+        |(group, _): (GroupId, bool)| transaction.followers.borrow().bypasses_leader(group);
+    !transaction.has_changed_database()
+        && transaction.has_locked()
+        && transaction.has_consistent_reads()
+        && !(transaction.is_read_committed() || transaction.has_global_snapshot())
+        && !transaction.participants().into_iter().any(is_on_follower)
+}
+
+/// Commits a transaction that [has only locked](has_only_locked) rows. It is serialized at the
+/// instant of its results, so each leader confirms only its locks. A validation would fail the
+/// poll of an empty queue whenever a job arrives before the commit.
+async fn confirm_locks(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> Outcome {
+    basalt_runtime::sometimes!("transaction: several leaders confirm only locks");
+    let confirm = |(group, _)| commit_in_one_phase(instance, transaction, group, interrupt);
+    for outcome in wait::join(transaction.participants().into_iter().map(confirm)).await {
+        let outcome = outcome.expect("a commit without writes depends on no catalog");
+        if outcome.result.is_err() {
+            return outcome;
+        }
+    }
+    Outcome { result: committed(), barrier: None }
+}
+
 /// Ends a transaction that has no participant whose confirmation its commit needs.
 fn commit_reads(instance: &InstanceHandle, transaction: &Transaction) {
     if !has_only_read(transaction) {
@@ -128,6 +159,9 @@ pub async fn route_commit(
     interrupt: &Interrupt,
 ) -> Outcome {
     let done = match committing_group(transaction) {
+        _ if transaction.participant_count() > 1 && has_only_locked(transaction) => {
+            Some(wait::boxed(|| confirm_locks(instance, transaction, interrupt)).await)
+        }
         _ if transaction.participant_count() > 1 && !has_only_read(transaction) => None,
         Some(group) => commit_in_one_phase(instance, transaction, group, interrupt).await,
         None => {
@@ -146,8 +180,8 @@ pub async fn route_commit(
     Outcome { result: done.and_then(|()| committed()), barrier: None }
 }
 
-/// Commits a transaction whose only participant is `group`. Returns `None`, and leaves it open, if
-/// the leader knows of a newer catalog.
+/// Commits a transaction on `group`, which must be its only participant if it has written. Returns
+/// `None`, and leaves it open, if the leader knows of a newer catalog.
 async fn commit_in_one_phase(
     instance: &InstanceHandle,
     transaction: &Transaction,
