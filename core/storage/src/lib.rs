@@ -80,7 +80,7 @@ pub mod wal;
 pub use basalt_lsm as lsm;
 pub use btree::{AllVisibleRows, prefetch};
 pub use bucket_trees::SparseBuckets;
-pub use changed_keys::{ChangeTracker, TrackedRows};
+pub use changed_keys::{ChangeTracker, ChangedKey, TrackedRows};
 pub use disk::DiskHandle;
 pub use key_directory::DIRECTORY_INDEX;
 pub use ordered_map::{ALL_KEYS, KeyRange};

@@ -196,6 +196,36 @@ fn foreign_key_on_converted_values_follows_the_writes_to_both_tables() {
 }
 
 #[test]
+fn parent_that_exists_only_between_two_rounds_does_not_satisfy_a_foreign_key() {
+    let mut world = cluster_with(1, 1, "");
+    let setup = "create table parent (id int primary key, code int unique);
+        create table child (id int primary key, parent int, delay int);
+        create function slowly(delay int) returns int language plpgsql
+            as 'begin perform pg_sleep(delay); return delay; end';
+        insert into parent values (1, 1); insert into child values (1, 2, 0), (2, null, 0)";
+    world.expect(0, DDL, &[(setup, "INSERT 0 2")]);
+    let change = "alter table child alter delay type bigint using slowly(delay),
+        add foreign key (parent) references parent (code)";
+    for (add, remove) in [
+        ("insert into parent values (2, 2)", "delete from parent where id = 2"),
+        ("update parent set code = 2", "update parent set code = 1"),
+    ] {
+        hold_change(&mut world, "child", change);
+        // The conversion of this row delays a round between its snapshots and its query.
+        world.expect(0, WRITER, &[("update child set delay = 3 where id = 2", "UPDATE 1")]);
+        world.expect(0, WRITER, &[(add, " 1")]);
+        while progress(&world).is_some_and(|of| of.rows_changed == 0) {
+            world.step();
+        }
+        world.run(Duration::from_millis(10));
+        world.expect(0, WRITER, &[(&format!("{remove}; update child set delay = 0"), "UPDATE 2")]);
+        world.expect(0, IDLE, &[("commit", "COMMIT")]);
+        world.run(Duration::from_secs(1));
+        world.assert_received(0, DDL, "Key (parent)=(2) is not present");
+    }
+}
+
+#[test]
 fn deferrable_keys_and_exclusion_constraints_follow_the_writes() {
     let mut world = cluster_with(2, 1, "distributed by (id)");
     let exclude = "alter table t add exclude using gist (int4range(k, k + 1) with &&)";

@@ -8,7 +8,7 @@ use basalt_base::{
 };
 use basalt_shard::table_capture::CapturePosition;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::TableRef;
+use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
@@ -90,12 +90,14 @@ pub enum SourceRequest {
     Rows { table: TableId, after: Option<RowPosition> },
     /// Reads both versions of the next rows after `after` that were written between the last two
     /// snapshots. Omits the rows after `until`, unless that is `None`. Also reads the row of the
-    /// private table `memo` that has the key of each old version.
+    /// private table `memo` that has the key of each old version, and the versions in between that
+    /// have other values in the `referenced` columns. Those must be none for a cold table.
     Changes {
         table: TableId,
         after: Option<RowPosition>,
         until: Option<RowPosition>,
         memo: Option<TableId>,
+        referenced: Vec<ColumnIndex>,
     },
 }
 
@@ -112,6 +114,8 @@ pub struct OnlineReport {
     pub old_rows: Vec<Bytes>,
     /// The row of the memo for each of `old_rows`.
     pub memo_rows: Vec<Bytes>,
+    /// The versions whose referenced values have existed only between the two snapshots.
+    pub transient_rows: Vec<Bytes>,
     /// The position that the next page follows, or `None` if this page is the last.
     pub next: Option<RowPosition>,
     /// The ascending positions in a patch of the rows whose keys are taken.
@@ -207,7 +211,7 @@ wire_enum!(SourceRequest {
     0 = Measure { tables },
     1 = Advance { table, round, opened_at },
     2 = Rows { table, after },
-    3 = Changes { table, after, until, memo },
+    3 = Changes { table, after, until, memo, referenced },
     4 = OwnWrites { tables },
     5 = Resume { table, position },
     6 = LastPatch { tables },
@@ -222,6 +226,7 @@ wire_struct!(OnlineReport {
     rows,
     old_rows,
     memo_rows,
+    transient_rows,
     next,
     duplicates,
     patched,

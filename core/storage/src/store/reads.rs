@@ -34,6 +34,25 @@ impl Store {
         ))
     }
 
+    /// Returns the rows with the primary key `key` that were committed after the timestamp `after`
+    /// and no later than `until`, newest first. A pin at `after` keeps them all.
+    pub fn rows_between(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        after: Timestamp,
+        until: Timestamp,
+    ) -> Vec<&[u8]> {
+        let chain = self.in_memory(table).and_then(|table| table.chain(bucket, key));
+        let Some(chain) = chain else { return Vec::new() };
+        let commit = self.commit_of_intents();
+        let versions = chain.versions().rev();
+        let committed = versions.filter_map(|of| Some((of.commit_position(commit)?.ts, of.row)));
+        let recent = committed.take_while(|(ts, _)| *ts > after);
+        recent.filter_map(|(ts, row)| row.filter(|_| ts <= until)).collect()
+    }
+
     /// Returns the result of [`Store::get`] for each of `keys`, which are given with their buckets.
     /// For more than a few keys, this is faster than one lookup after another.
     pub fn get_many(

@@ -319,7 +319,13 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         source(SourceRequest::ScanIndex { table: TableId(9), index: IndexId(8), after: None }),
         source(SourceRequest::ProbeIndex { table: TableId(9), index: IndexId(8), keys: vec![] }),
         source(SourceRequest::Rows { table: TableId(9), after: Some((BucketId(3), vec![1])) }),
-        source(SourceRequest::Changes { table: TableId(9), after: None, until: None, memo: None }),
+        source(SourceRequest::Changes {
+            table: TableId(9),
+            after: None,
+            until: None,
+            memo: None,
+            referenced: vec![1],
+        }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
         ShardRequest::Outcomes(vec![OutcomeNotice::End {
             transaction: id,

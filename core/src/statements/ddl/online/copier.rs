@@ -366,8 +366,15 @@ impl<'a> Copier<'a> {
         let Source { copy, group, ref scanned_until, .. } = self.sources[position];
         let (table, until) = (self.copies[copy].old.id, scanned_until.clone());
         let (memo, mut after) = (self.copies[copy].memo().map(|memo| memo.id), None);
+        let mut referenced = Vec::new();
+        if !self.copies[copy].is_rewrite() {
+            for key in &self.queried_keys {
+                referenced.extend_from_slice(key.referenced_columns(table));
+            }
+        }
         loop {
-            let request = SourceRequest::Changes { table, after, until: until.clone(), memo };
+            let (until, referenced) = (until.clone(), referenced.clone());
+            let request = SourceRequest::Changes { table, after, until, memo, referenced };
             let page = self.participants.read(group, request).await?;
             self.replace_rows(copy, &page).await?;
             let rows = page.rows.len().max(page.old_rows.len());
@@ -388,7 +395,8 @@ impl<'a> Copier<'a> {
         let old = table.derive(owners, call, time, &page.old_rows, Some(&page.memo_rows)).await?;
         table.check_changed_rows(&page.rows)?;
         for key in &mut self.queried_keys {
-            let old_rows = table.new_rows(&page.old_rows, &old);
+            let mut old_rows = table.new_rows(&page.old_rows, &old);
+            old_rows.extend(page.transient_rows.iter().map(|row| &row[..]));
             key.observe(&table.new, &old_rows, &table.new_rows(&page.rows, &new))?;
         }
         let mut added = UnstoredRows::default();

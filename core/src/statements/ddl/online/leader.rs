@@ -1,12 +1,15 @@
 //! A replica set leader's part in an online change: reading the
 //! [captured](basalt_shard::table_capture) tables, and searching local indexes for duplicate keys.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{
     IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
     UserId,
 };
 use basalt_exec::key_encoding::prefix_range;
 use basalt_exec::{KeyRange, Reader, ScanPosition, ScanRequest, ScanSource};
+use basalt_plan::layout_of;
 use basalt_runtime::memory::{MemoryDemand, MemoryUse};
 use basalt_session::Interrupt;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
@@ -14,12 +17,15 @@ use basalt_shard::schema_change::{SchemaChange, StorageOp};
 use basalt_shard::table_capture::{TableCapture, changes_lost};
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::{ShardReplica, TURN_ROWS};
+use basalt_storage::ChangedKey;
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Pins;
-use basalt_types::schema::{IndexDef, TableDef};
+use basalt_types::RowRef;
+use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use bytes::Bytes;
 
+use super::queried_key::stored_values;
 use super::unique_keys::UniqueKeys;
 use crate::context::state::{InstanceHandle, State};
 use crate::foundations::message::ResponseKind;
@@ -119,12 +125,12 @@ fn attempt(
         SourceRequest::Rows { table, after } => {
             SourceTable::find(state, progress.id, *table)?.read_rows(after.clone())
         }
-        SourceRequest::Changes { table, after, until, memo } => SourceTable::find(
+        SourceRequest::Changes { table, after, until, memo, referenced } => SourceTable::find(
             state,
             progress.id,
             *table,
         )?
-        .read_changes(after.as_ref(), until.as_ref(), *memo),
+        .read_changes(after.as_ref(), until.as_ref(), *memo, referenced),
     }
 }
 
@@ -251,6 +257,7 @@ impl<'a> SourceTable<'a> {
         after: Option<&RowPosition>,
         until: Option<&RowPosition>,
         memo: Option<TableId>,
+        referenced: &[ColumnIndex],
     ) -> SqlResult<Outcome> {
         let (store, table) = (&self.shard.store, self.table);
         let (previous, current) = (self.capture.previous(store)?, self.capture.current(store)?);
@@ -266,9 +273,9 @@ impl<'a> SourceTable<'a> {
             until.is_none_or(|last| (*bucket, key.as_slice()) <= (last.0, &last.1[..]))
         });
         let (mut versions, mut bytes, mut last) = ([Vec::new(), Vec::new()], 0, None);
-        let mut memo_rows = Vec::new();
+        let (mut memo_rows, mut transient_rows) = (Vec::new(), Vec::new());
         let mut wait: Option<ColdWait> = None;
-        for (_, bucket, key) in &keys {
+        for changed @ (_, bucket, key) in &keys {
             for (reader, rows) in readers.iter().zip(&mut versions) {
                 match reader.or_wait(reader.get_unvalidated(table, *bucket, key.as_slice()))? {
                     Ok(row) => {
@@ -288,6 +295,10 @@ impl<'a> SourceTable<'a> {
                     Err(more) => wait.get_or_insert_default().absorb(more),
                 }
             }
+            for row in self.transient_rows(changed, referenced)? {
+                bytes += row.len();
+                transient_rows.push(row);
+            }
             last = Some((*bucket, key));
             if bytes >= PAGE_BYTES {
                 break;
@@ -301,8 +312,42 @@ impl<'a> SourceTable<'a> {
         let last = last.filter(|_| may_have_more);
         let next = last.map(|(bucket, key)| (bucket, key.as_slice().to_vec()));
         let [old_rows, rows] = versions;
-        let report = OnlineReport { rows, old_rows, memo_rows, next, ..OnlineReport::default() };
+        let report = OnlineReport {
+            rows,
+            old_rows,
+            memo_rows,
+            transient_rows,
+            next,
+            ..OnlineReport::default()
+        };
         Ok(Outcome::Done(report, readers[1].observed()))
+    }
+
+    /// Returns one version of the `changed` row for each value of `columns` that it has had between
+    /// the last two snapshots, and does not have in the current one.
+    fn transient_rows(
+        &self,
+        changed: &ChangedKey,
+        columns: &[ColumnIndex],
+    ) -> SqlResult<Vec<Bytes>> {
+        if columns.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (store, (table, bucket, key)) = (&self.shard.store, changed);
+        let after = self.capture.previous(store)?.timestamp;
+        let until = self.capture.current(store)?.timestamp;
+        let (layout, mut seen, mut rows) = (layout_of(self.table), BTreeSet::new(), Vec::new());
+        if let Some(row) = store.get(*table, *bucket, key.as_slice(), until).and_then(|of| of.row) {
+            seen.insert(stored_values(RowRef::new(&layout, row)?, columns)?);
+        }
+        let versions = store.rows_between(*table, *bucket, key.as_slice(), after, until);
+        self.state.env.charge_rows(versions.len());
+        for row in versions {
+            if seen.insert(stored_values(RowRef::new(&layout, row)?, columns)?) {
+                rows.push(Bytes::copy_from_slice(row));
+            }
+        }
+        Ok(rows)
     }
 }
 

@@ -125,8 +125,14 @@ fn plan_queries(
             }
             let key = QueriedKey::new(change.catalog, constraint);
             let can_follow = |table: &TableRef| {
+                let copy = copies.iter().find(|copy| copy.old.id == table.id);
+                // The files of a cold table lack the keys that existed only between two rounds.
+                let can_hide_keys = table.is_cold()
+                    && !key.referenced_columns(table.id).is_empty()
+                    && !copy.is_some_and(TableCopy::is_rewrite);
                 switch.locks.iter().any(|(locked, _)| locked.id == table.id)
-                    && copies.iter().all(|copy| copy.old.id != table.id || copy.can_be_queried())
+                    && copy.is_none_or(TableCopy::can_be_queried)
+                    && !can_hide_keys
             };
             if key.tables().all(can_follow) {
                 keys.push(key);

@@ -6,7 +6,8 @@
 //!
 //! - the violators of the previous round;
 //! - the rows that have been written since;
-//! - the rows that reference a key that has been removed since.
+//! - the rows that reference a key that has been removed since. A query sees the newest rows of a
+//!   parent that is not rewritten, so this includes keys that came and went between two rounds.
 //!
 //! The last write that concerns a row is thus followed by a query for it. The violators that remain
 //! while writers are locked out are therefore exactly the rows that violate the constraint.
@@ -95,6 +96,12 @@ impl QueriedKey {
     /// Returns the tables whose writes must be [observed](QueriedKey::observe).
     pub fn tables(&self) -> impl Iterator<Item = &TableRef> {
         self.parents.iter().map(|(table, _)| table).chain([&self.constraint.table])
+    }
+
+    /// Returns the columns of `table` that the constraint references, or none unless it is a parent.
+    pub fn referenced_columns(&self, table: TableId) -> &[ColumnIndex] {
+        let parent = self.parents.iter().find(|(parent, _)| parent.id == table);
+        parent.map(|(_, columns)| columns.as_slice()).unwrap_or_default()
     }
 
     /// Records that `new_rows` have replaced `old_rows` in `table`. All are encoded under that
@@ -193,7 +200,7 @@ fn column_types(table: &TableDef, columns: &[ColumnIndex]) -> Vec<SqlType> {
 }
 
 /// Returns the encoded values of `columns` in `row`.
-fn stored_values(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Vec<Option<Vec<u8>>>> {
+pub fn stored_values(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Vec<Option<Vec<u8>>>> {
     columns.iter().map(|at| Ok(row.raw(usize::from(*at))?.map(<[u8]>::to_vec))).collect()
 }
 
