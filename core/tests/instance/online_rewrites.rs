@@ -566,3 +566,18 @@ fn change_without_room_for_a_copy_is_refused_before_it_starts() {
     world.expect(0, DDL, &[(change, "not enough memory to change table \"t\" online")]);
     world.assert_received(0, DDL, "In a transaction block");
 }
+
+#[test]
+fn room_is_needed_for_the_size_that_the_rows_get() {
+    let mut world = cluster_with(1, 1, "distributed by (id)");
+    set_memory(&world, 0, 24 << 20);
+    let refusal = "not enough memory to change table \"t\" online";
+    let all_grow = "alter table t alter pad type text using repeat(pad, 25)";
+    // The memo has a second copy of these values, and only one would fit.
+    let all_vary = "alter table t add wide text default repeat(gen_random_uuid()::text, 1200)";
+    // A few large values must not stand for the others.
+    let few_grow = "alter table t add wide text generated always as
+        (case when id % 16 = 0 then repeat(pad, 50) end) stored";
+    world.expect(0, DDL, &[(all_grow, refusal), (all_vary, refusal), (few_grow, "ALTER TABLE")]);
+    assert_intact(&mut world);
+}

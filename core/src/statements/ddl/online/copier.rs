@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::participants::Participants;
 use super::queried_key::QueriedKey;
+use super::room::Room;
 use super::source::source_groups;
 use super::table_copy::{TableCopy, UnstoredRows};
 use crate::services::wait;
@@ -56,16 +57,17 @@ pub struct Copier<'a> {
     sources: Vec<Source>,
     filler: Filler<'a>,
     duplicates: UnstoredRows,
+    room: Room,
     progress: Rc<Cell<RewriteProgress>>,
 }
 
 impl<'a> Copier<'a> {
-    /// Starts reporting the progress of `copies`, whose tables have about `rows_total` rows.
+    /// Starts reporting the progress of `copies`, for which there is `room`.
     pub fn new(
         participants: Participants<'a>,
         copies: Vec<TableCopy>,
         queried_keys: Vec<QueriedKey>,
-        rows_total: u64,
+        room: Room,
     ) -> Copier<'a> {
         let Participants { owners, call, .. } = participants;
         let started = owners.instance.borrow().env.now.wall.since_2000();
@@ -75,7 +77,7 @@ impl<'a> Copier<'a> {
             table: copies.first().expect("an online change copies a table").old.id,
             phase: RewritePhase::Copying,
             started,
-            rows_total,
+            rows_total: room.rows_total,
             rows_copied: 0,
             rows_changed: 0,
         });
@@ -89,6 +91,7 @@ impl<'a> Copier<'a> {
             sources,
             filler,
             duplicates,
+            room,
             progress,
         }
     }
@@ -149,6 +152,7 @@ impl<'a> Copier<'a> {
         let Participants { owners, call, .. } = self.participants;
         let time = self.progress.get().started;
         let blocks = self.copies[copy].derive(owners, call, time, rows, None).await?;
+        self.room.add_page(owners, &self.copies[copy], rows, &blocks)?;
         self.copies[copy].count_scanned(&blocks);
         for block in &blocks {
             self.filler.push(block);

@@ -178,13 +178,13 @@ pub async fn run(
     }
     let keys = plan_queries(change, switch, &mut copies);
     let queried_keys = keys.iter().filter_map(|key| key_id(&key.constraint)).collect();
-    let rows_total = room::check(owners, &copies).await?;
+    let room = room::check(owners, &copies).await?;
     let mut storage = Storage::default();
     for copy in &copies {
         copy.add_storage(&mut storage);
     }
     let participants = Participants::new(owners, call, switch, storage);
-    let mut copier = Copier::new(participants, copies, keys, rows_total);
+    let mut copier = Copier::new(participants, copies, keys, room);
     copier.copy_rows().await?;
     loop {
         switch::lock(&mut copier, &converted).await?;

@@ -1,10 +1,15 @@
 //! The check that the replica sets have memory for the copies of an online change. The old rows are
 //! freed only after the switch, and writers would fail if the copies took all of their room.
+//!
+//! The first estimate assumes that the rows keep their size. It is raised as the converted rows show
+//! how much they grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_types::schema::TableDef;
+use basalt_types::write_block::WriteBlock;
+use bytes::Bytes;
 
 use super::source::{read_source, source_groups};
 use super::table_copy::TableCopy;
@@ -14,12 +19,101 @@ use crate::transactions::txn::locks::table_owners::Owners;
 
 /// The approximate memory in bytes of one entry of an index table or a memo with short keys.
 const INDEX_ENTRY_BYTES: u64 = 32;
+/// The least number of bytes by which an estimate is raised.
+const GROWTH_STEP_BYTES: u64 = 1 << 20;
 
-/// Checks that `copies` fit in memory, and returns the approximate number of rows to copy.
+/// The memory that the copies of a change are expected to need, and the memory that is free.
+pub struct Room {
+    /// The approximate number of rows to copy.
+    pub rows_total: u64,
+    /// The bytes on each replica set.
+    needed: BTreeMap<GroupId, u64>,
+    free: BTreeMap<GroupId, u64>,
+    /// The growth of each rewritten table in memory, by its ID, and of each memo in memory.
+    growth: BTreeMap<TableId, Growth>,
+}
+
+/// The bytes by which the rows of one copy exceed the first estimate.
+#[derive(Default)]
+struct Growth {
+    /// The approximate number of rows that the scan has yet to convert.
+    unscanned_rows: u64,
+    /// The excess of the rows that it has converted.
+    scanned_bytes: u64,
+    /// The part of [`Room::needed`] that is due to the excess of all rows.
+    counted_bytes: u64,
+}
+
+impl Growth {
+    /// Records the `excess` of each row of a page, and returns the further bytes to count.
+    fn add_page(&mut self, mut excess: Vec<i64>) -> u64 {
+        self.unscanned_rows = self.unscanned_rows.saturating_sub(excess.len() as u64);
+        self.scanned_bytes = self.scanned_bytes.saturating_add_signed(excess.iter().sum());
+        // With the mean, one large value would stand for many, and refuse a change that fits.
+        let middle = (excess.len() - 1) / 2;
+        let median = u64::try_from(*excess.select_nth_unstable(middle).1).unwrap_or(0);
+        let expected = self.scanned_bytes + median * self.unscanned_rows;
+        if expected < self.counted_bytes + GROWTH_STEP_BYTES {
+            return 0;
+        }
+        expected - std::mem::replace(&mut self.counted_bytes, expected)
+    }
+}
+
+impl Room {
+    /// Raises the estimate for `copy`, whose scan has [derived](TableCopy::derive) `blocks` from the
+    /// encoded `rows`.
+    ///
+    /// # Errors
+    /// `53200` if a replica set lacks room.
+    pub fn add_page(
+        &mut self,
+        owners: Owners<'_>,
+        copy: &TableCopy,
+        rows: &[Bytes],
+        blocks: &[WriteBlock],
+    ) -> SqlResult<()> {
+        let tables = [Some(&copy.new), copy.memo()].into_iter().flatten();
+        for (table, block) in tables.zip(blocks) {
+            let Some(growth) = self.growth.get_mut(&table.id) else { continue };
+            let is_memo = table.id != copy.new.id;
+            let excess = block.iter().zip(rows).map(|(write, old)| {
+                let assumed = if is_memo { INDEX_ENTRY_BYTES as i64 } else { old.len() as i64 };
+                write.row.map_or(0, <[u8]>::len) as i64 - assumed
+            });
+            let bytes = growth.add_page(excess.collect());
+            if bytes > 0 {
+                self.require(owners, table, bytes);
+                self.ensure_free(owners, &copy.old)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds `bytes` of `table` to the needs of its replica sets.
+    fn require(&mut self, owners: Owners<'_>, table: &TableDef, bytes: u64) {
+        for (group, share) in divide(owners, table, bytes) {
+            *self.needed.entry(group).or_default() += share;
+        }
+    }
+
+    /// Fails with `53200` for the change of `table` if a replica set needs more than it has free.
+    fn ensure_free(&self, owners: Owners<'_>, table: &TableDef) -> SqlResult<()> {
+        for (group, free) in &self.free {
+            let needed = self.needed.get(group).copied().unwrap_or(0);
+            if needed > *free {
+                return Err(no_room(owners, table, *group, needed, *free));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `copies` fit in memory if their rows keep their size.
 ///
 /// # Errors
 /// `53200` if a replica set lacks room.
-pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
+pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<Room> {
     let tables = copies.iter().flat_map(|copy| [&*copy.old, &*copy.new]);
     let groups = owners.groups(&owners.placement(tables));
     owners.transaction.next_attempt();
@@ -29,17 +123,18 @@ pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
     };
     let reports = wait::join(groups.iter().map(measure)).await;
     let reports = reports.into_iter().collect::<SqlResult<Vec<_>>>()?;
-    let (mut rows_total, mut needed) = (0, BTreeMap::<GroupId, u64>::new());
+    let free = groups.iter().copied().zip(reports.iter().map(|report| report.free_bytes)).collect();
+    let mut room = Room { rows_total: 0, needed: BTreeMap::new(), free, growth: BTreeMap::new() };
     for (position, copy) in copies.iter().enumerate().filter(|(_, copy)| !copy.is_only_watched) {
         let sources = BTreeSet::from_iter(source_groups(owners, &copy.old));
         let shares = groups.iter().zip(&reports).filter(|(group, _)| sources.contains(group));
         let sizes = shares.filter_map(|(_, report)| report.sizes.get(position));
         let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
-        rows_total += rows;
+        room.rows_total += rows;
+        let growth = || Growth { unscanned_rows: rows, ..Growth::default() };
         if let Some(memo) = copy.memo().filter(|memo| !memo.is_cold()) {
-            for (group, share) in divide(owners, memo, rows * INDEX_ENTRY_BYTES) {
-                *needed.entry(group).or_default() += share;
-            }
+            room.require(owners, memo, rows * INDEX_ENTRY_BYTES);
+            room.growth.insert(memo.id, growth());
         }
         // A cold table and its index tables are written to disk as they are filled.
         if copy.new.is_cold() {
@@ -47,17 +142,13 @@ pub async fn check(owners: Owners<'_>, copies: &[TableCopy]) -> SqlResult<u64> {
         }
         let entry_bytes = copy.index_table_count() as u64 * rows * INDEX_ENTRY_BYTES;
         let bytes = entry_bytes + if copy.is_rewrite() { bytes } else { 0 };
-        for (group, share) in divide(owners, &copy.new, bytes) {
-            *needed.entry(group).or_default() += share;
+        room.require(owners, &copy.new, bytes);
+        if copy.is_rewrite() {
+            room.growth.insert(copy.new.id, growth());
         }
     }
-    for (group, report) in groups.iter().zip(&reports) {
-        let needed = needed.get(group).copied().unwrap_or(0);
-        if needed > report.free_bytes {
-            return Err(no_room(owners, &copies[0].old, *group, needed, report.free_bytes));
-        }
-    }
-    Ok(rows_total)
+    room.ensure_free(owners, &copies[0].old)?;
+    Ok(room)
 }
 
 /// Returns the part of `bytes` of `table` that each replica set stores if no bucket is skewed.
