@@ -38,6 +38,20 @@ def test_default_cluster_grows_only_after_its_factor_is_chosen(tmp_path):
             wait_for(lambda: " 3/3 " in local_status(tmp_path, f":{port}"))
 
 
+def test_joiner_with_contradicting_settings_is_told_the_remedy(tmp_path):
+    (port,) = free_ports(1)
+    with servers(tmp_path, f"run --data-dir a --listen :{port} --instance-name a {ANY_PORTS}"):
+        wait_for(lambda: "1 of 1 online" in local_status(tmp_path, f":{port}"))
+        (tmp_path / "1.log").rename(tmp_path / "first.log")
+        for name, flags, remedy in [
+            ("b", "--cluster-name other", "Correct --cluster-name"),
+            ("c", "--instance-name a", "Choose another --instance-name"),
+            ("d", "--tiers '{default: {bucket_count: 7}}'", "Configure the cluster's value"),
+        ]:
+            command = joiner(name, port, f"--init-replication-factor 1 {flags}")
+            assert remedy in refusal(tmp_path, command)
+
+
 def test_arbiter_needs_a_choice_of_degraded_writes(tmp_path):
     (port,) = free_ports(1)
     first = f"run --data-dir a --listen :{port} --init-replication-factor 2 {ANY_PORTS}"

@@ -341,7 +341,9 @@ fn instance_name(
     basalt_catalog::ddl::check_name(name)?;
     let stays = |i: &&Instance| i.is_member() && old.is_none_or(|old| old.id != i.id);
     if state.instances.values().filter(stays).any(|i| i.name == name) {
-        return Err(join_rejected(format!("instance name \"{name}\" is taken")));
+        return Err(join_rejected(format!("instance name \"{name}\" is taken")).with_hint(
+            "Choose another --instance-name, or first expel the instance that has it.",
+        ));
     }
     Ok(name.to_owned())
 }

@@ -116,7 +116,7 @@ impl TierDefinition {
             None => Ok(()),
             Some((key, [own, actual])) => Err(invalid(format!(
                 "tier \"{}\" is configured with {key} {own}, but has {key} {actual} in the cluster, \
-                 which cannot be changed",
+                 which cannot be changed. Configure the cluster's value, or define another tier.",
                 tier.name
             ))),
         }
@@ -210,6 +210,7 @@ mod tests {
         for (json, problem) in [
             (r#"{"a": {}, "hot": {"bucket_count": 3}}"#, "but has bucket_count 3000"),
             (r#"{"hot": {"arbiter": true}}"#, "but has arbiter false"),
+            (r#"{"hot": {"can_vote": false}}"#, "Configure the cluster's value"),
             (r#"{"a": {"arbiter": true, "bucket_count": 5}}"#, "is for arbiters"),
             (r#"{"a": {"replication_factor": 0}}"#, "from 1 to 31"),
             (r#"{"a": {"bucket_count": 20000}, "b": {"bucket_count": 20000}}"#, "too many buckets"),

@@ -188,6 +188,7 @@ fn explicit_replacement_may_reuse_instance_name() {
     join(&mut state, &named(2, None)).unwrap();
     let taken = plan_join(&state, &named(3, None), Wall(5)).unwrap_err();
     assert_eq!(taken.message, "instance name \"left\" is taken");
+    assert!(taken.fields.hint.as_ref().is_some_and(|hint| hint.contains("--instance-name")));
     let id = join(&mut state, &named(3, Some(named(2, None).uuid))).unwrap();
     assert_eq!(state.instance_by_name("left").map(|i| i.id), Some(id));
     assert_eq!(state.instances[&id].replicaset, GroupId(1));

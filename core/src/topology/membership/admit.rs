@@ -128,7 +128,8 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
             let cluster = ring.state.cluster.as_ref()?;
             if join.cluster_name.as_ref().is_some_and(|name| *name != cluster.name) {
                 return Some(JoinReply::Refused(format!(
-                    "this is cluster \"{}\", not \"{}\"",
+                    "this is cluster \"{}\", not \"{}\". Correct --cluster-name, or name a member \
+                     of the other cluster in --peer.",
                     cluster.name,
                     join.cluster_name.unwrap_or_default()
                 )));
