@@ -1,4 +1,4 @@
-//! The proposal of primary and foreign keys that start with the tenant.
+//! The proposal of primary, unique and foreign keys that start with the tenant.
 //!
 //! Such keys need no global index, and their checks stay on one replica set. They change what is
 //! unique, so they are proposed in comments, and the script does not apply them.
@@ -33,14 +33,51 @@ pub fn propose(tables: &[Table], workload: &Workload, advice: &Advice) -> Option
         chosen.into_iter().chain(0..def.columns.len()).find(is_tenant)
     };
     let tenants = Vec::from_iter(tables.iter().enumerate().map(tenant_column));
-    let (changed, keys) = with_tenant_keys(tables, &tenants);
-    let mut replanned = Workload { blocks: workload.blocks, ..Workload::default() };
-    for statement in &workload.statements {
-        replanned.add(&changed, &statement.text, statement.calls);
-    }
     let before = local_calls(workload, &advise(tables, workload)?);
-    let after = local_calls(&replanned, &advise(&changed, &replanned)?);
+    let local_calls_with = |changed: &[Table]| {
+        let mut replanned = Workload { blocks: workload.blocks, ..Workload::default() };
+        for statement in &workload.statements {
+            replanned.add(changed, &statement.text, statement.calls);
+        }
+        Some(local_calls(&replanned, &advise(changed, &replanned)?))
+    };
+    let (mut changed, mut keys) = with_tenant_keys(tables, &tenants);
+    let mut after = local_calls_with(&changed)?;
+    // A value such as an email address may have to stay unique among all tenants, so these keys are
+    // proposed only if the others do not suffice.
+    let unique_keys = extend_unique_keys(&mut changed, &tenants);
+    if let Some(calls) = local_calls_with(&changed).filter(|calls| *calls > after.max(before)) {
+        after = calls;
+        keys.extend(unique_keys);
+    }
     (!keys.is_empty() && after > before).then_some(Proposal { keys, local_calls: after })
+}
+
+/// Makes the unique keys of `tables` start with their column in `tenants`, except primary keys and
+/// those that are referenced. Returns a description of each key that has changed.
+fn extend_unique_keys(tables: &mut [Table], tenants: &[Option<usize>]) -> Vec<String> {
+    let foreign_keys = tables.iter().flat_map(|table| &table.foreign_keys);
+    let referenced = Vec::from_iter(foreign_keys.map(|key| (key.parent, key.referenced.clone())));
+    let mut keys = Vec::new();
+    for (at, table) in tables.iter_mut().enumerate() {
+        let Some(tenant) = tenants[at] else { continue };
+        let mut unique_keys = std::mem::take(&mut table.unique_keys);
+        for key in &mut unique_keys {
+            let is_fixed = *key == table.primary_key || referenced.contains(&(at, key.clone()));
+            if !is_fixed && !key.is_empty() && !key.contains(&tenant) {
+                key.insert(0, tenant);
+                keys.push(format!("{}: UNIQUE ({})", table.root().sql_name(), names(table, key)));
+            }
+        }
+        table.unique_keys = unique_keys;
+    }
+    keys
+}
+
+/// Returns the quoted names of the `columns` of `table`, separated by commas.
+fn names(table: &Table, columns: &[usize]) -> String {
+    let names = columns.iter().map(|at| quote_identifier(&table.columns[*at].name));
+    Vec::from_iter(names).join(", ")
 }
 
 fn local_calls(workload: &Workload, advice: &Advice) -> u64 {
@@ -59,10 +96,6 @@ fn with_tenant_keys(tables: &[Table], tenants: &[Option<usize>]) -> (Vec<Table>,
         };
         tenants[at].is_some_and(|tenant| !key.is_empty() && !key.contains(&tenant))
             && tables.iter().zip(tenants).all(can_follow)
-    };
-    let names = |table: &Table, columns: &[usize]| {
-        let names = columns.iter().map(|at| quote_identifier(&table.columns[*at].name));
-        Vec::from_iter(names).join(", ")
     };
     let (mut changed, mut keys) = (tables.to_vec(), Vec::new());
     for (at, (old, new)) in tables.iter().zip(&mut changed).enumerate() {
@@ -114,5 +147,21 @@ mod tests {
         ];
         assert_eq!(proposed_keys("INSERT INTO task VALUES ($1, $2, $3)"), expected);
         assert_eq!(proposed_keys("SELECT * FROM task WHERE org_id = $1"), [""; 0]);
+    }
+
+    #[test]
+    fn unique_key_is_proposed_if_it_would_keep_an_insert_distributed() {
+        let mut tables = testing::tables("org 1: *id\ntask 900: *id org_id>org slug");
+        tables[1].unique_keys.push(vec![2]);
+        let mut workload = Workload::default();
+        let read = "SELECT * FROM task WHERE org_id = $1";
+        let insert = "INSERT INTO task VALUES ($1, $2, $3)";
+        for sql in ["BEGIN", read, "DELETE FROM org WHERE id = $1", insert] {
+            workload.add(&tables, sql, 10);
+        }
+        let proposal = propose(&tables, &workload, &advise(&tables, &workload).unwrap()).unwrap();
+        let expected =
+            ["public.task: PRIMARY KEY (org_id, id)", "public.task: UNIQUE (org_id, slug)"];
+        assert_eq!(proposal.keys, expected);
     }
 }
