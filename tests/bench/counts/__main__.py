@@ -150,6 +150,8 @@ def measure(key: str, names: list[str], args: argparse.Namespace) -> dict[str, F
     with contextlib.ExitStack() as stack:
         server = Server(stack, server_binary(), layout.instances, layout.placement)
         url = server.node.url()
+        for assignment in args.set:
+            server.node.admin(f"ALTER SYSTEM SET {assignment}")
         workloads.load(url, layout.placement == "sharded", set(names) <= workloads.ON_POSTS)
         if "tpcc" in names:
             workloads.load_tpcc(url, server.binary)
@@ -206,6 +208,7 @@ def main() -> int:
     add = parser.add_argument
     add("--only", default=",".join(LAYOUTS), help="layouts, workloads, or LAYOUT:WORKLOAD")
     add("--scale", type=int, default=1, help="count this many times more transactions")
+    add("--set", action="append", default=[], metavar="NAME=VALUE", help="a cluster parameter")
     add("--keep", type=pathlib.Path, help="keep the profiles here, as LAYOUT.WORKLOAD.THREAD")
     args = parser.parse_args()
     try:
