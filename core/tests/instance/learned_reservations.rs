@@ -50,6 +50,29 @@ fn a_scan_waits_for_a_reserved_key_on_every_leader() {
 }
 
 #[test]
+fn a_writer_that_has_reserved_its_key_waits_for_a_reader_of_an_index() {
+    on_both(|cluster| {
+        let (by_key, by_index) = ("VALUES_OF h where id = $1", "VALUES_OF h where v = 10");
+        cluster.run(&format!(
+            "c: insert into h select g, -g from generate_series(100001, 100300) g => INSERT
+             c: insert into h values ($1, 10), ($2, 20) => INSERT
+             c: create index on h (v) => CREATE INDEX
+             c: analyze h => ANALYZE
+             c: explain {by_index} => h_v_idx
+             a: begin; {by_key} => <10>
+             a: update h set v = 21 where id = $2; commit => COMMIT
+             b: begin; {by_index} => <10>
+             b: update h set v = 22 where id = $2; commit => COMMIT
+             a: begin; {by_key} => <10>
+             b: begin; {by_index} => <10>
+             a: update h set v = 11 where id = $1; commit => ...
+             b: update h set v = 23 where id = $2; commit => COMMIT
+             a => COMMIT"
+        ));
+    });
+}
+
+#[test]
 fn a_query_that_fails_again_is_remembered_for_longer() {
     let mut cluster = Cluster::one_replica_set();
     cluster.run("c: insert into h values ($1, 10) => INSERT");

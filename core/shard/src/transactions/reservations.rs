@@ -14,7 +14,7 @@
 //! | statement | waits for |
 //! |---|---|
 //! | a read that reserves | overlapping reservations, and uncommitted writes to what it has read |
-//! | a write | the reservations that it would invalidate, unless it has one on the same rows |
+//! | a write | the reservations that it would invalidate, unless it has one on the same keys |
 //! | any other read | nothing |
 //!
 //! A reservation lasts as long as its transaction if nothing waits for it. Otherwise it lapses once
@@ -158,10 +158,13 @@ impl Transactions {
         let deadline = self.waits_since(writer, now)? + patience.min(WRITE_DELAY_MAX);
         let compared = || writes.iter().take(COMPARED_MAX);
         let turn = self.first_reservation(id, now, deadline, |held| {
+            // A reservation that has reached the row through another index has not taken turns
+            // with the writer's, so the writer is not ahead of it.
+            let is_ahead = |write| {
+                own.is_some_and(|own| is_in(&own.reads, write) && own.reads.overlaps(&held.reads))
+            };
             !held.is_tentative
-                && compared().any(|write| {
-                    is_in(&held.reads, write) && !own.is_some_and(|own| is_in(&own.reads, write))
-                })
+                && compared().any(|write| is_in(&held.reads, write) && !is_ahead(write))
         })?;
         // The wait for a row lock comes first, because its timeout and its deadlocks must not be late.
         let is_locked = compared().any(|write| {
