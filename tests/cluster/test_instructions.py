@@ -18,6 +18,7 @@ from tests.harness.callgrind import all_instructions, calls_of, latest_dump, und
 from tests.harness.cluster import Cluster
 from tests.harness.paths import server_binary
 from tests.harness.process import run
+from tests.harness.slow_clock import SlowClock
 
 RECORDED = pathlib.Path(__file__).with_name("instructions.json")
 # Leaves room for other compilers and C libraries, and for timers that fire during a workload.
@@ -225,6 +226,7 @@ def is_local(db, key):
 
 @needs_callgrind
 @on_x86_64
+@pytest.mark.needs("cc")
 @pytest.mark.parametrize("route", ["within a process", "over TCP"])
 def test_forwarded_read(request, tmp_path, route):
     """Counts what both instances add to a read by key if the other one has the row."""
@@ -233,12 +235,14 @@ def test_forwarded_read(request, tmp_path, route):
     node = cluster.nodes[0]
     if processes == 1:
         node.use_cores(range(2))
-    for counted in cluster.nodes:
-        directory = tmp_path / str(counted.number)
-        directory.mkdir()
-        counted.binary = under_callgrind(counted.binary, directory, PERIODIC_WORK)
-        counted.startup_seconds = 120
-    with cluster, contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack:
+        clock = SlowClock(stack, tmp_path)
+        for counted in cluster.nodes:
+            directory = tmp_path / str(counted.number)
+            directory.mkdir()
+            counted.binary = under_callgrind(counted.binary, directory, PERIODIC_WORK, clock)
+            counted.startup_seconds = 120
+        stack.enter_context(cluster)
         cluster.wait_balanced(seconds=300)
         # The first port of a process would spread the sessions over its instances.
         options = {"port": node.pg + node.instances - 1, "autocommit": True}
@@ -252,6 +256,8 @@ def test_forwarded_read(request, tmp_path, route):
         remote = [key for key in range(100) if key not in local]
         for session in sessions:
             session.pgconn.prepare(b"read", b"SELECT n FROM t WHERE id = $1")
+        # Heartbeats and status reports would otherwise count as often as the machine is slow.
+        clock.slow_down()
         for counted in cluster.nodes:
             run("vgdb", f"--pid={counted.process.pid}", "instrumentation", "on")
         near, far = (count_reads(cluster, sessions, keys, tmp_path) for keys in (local, remote))

@@ -8,11 +8,12 @@ import sys
 from tests.harness import unpinned
 
 
-def under_callgrind(binary, directory, ignored=()):
+def under_callgrind(binary, directory, ignored=(), clock=None):
     """Returns a script that runs the server under Callgrind, on one core so that it never spins.
 
     The functions that match one of the patterns `ignored` do not count. None may call another.
     Callgrind misses patterns that share a prefix before a wildcard, so start each with `*`.
+    The server runs under the `SlowClock` `clock`, if there is one.
     """
     core, script = min(os.sched_getaffinity(0)), directory / "counted"
     options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
@@ -25,6 +26,7 @@ def under_callgrind(binary, directory, ignored=()):
     options += " --collect-atstart=yes --dump-instr=yes --dump-line=no --compress-pos=no"
     # Several instances would otherwise move their threads to other cores.
     launcher = f"taskset -c {core} {sys.executable} {unpinned.__file__}"
+    launcher += f" {shlex.join(clock.launcher)}" if clock else ""
     script.write_text(
         "#!/bin/sh -f\n"
         f'[ "$1" = run ] && counter="{launcher} valgrind {options}"\n'

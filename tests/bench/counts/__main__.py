@@ -161,7 +161,7 @@ def measure(key: str, names: list[str], args: argparse.Namespace) -> dict[str, F
         clients = [Client(url, number, layout.instances) for number in range(count)]
         if key.startswith("home") and names != ["update"]:
             build_mirrors(server, clients)
-        server.slow_down()
+        server.clock.slow_down()
         if key != "wide":
             server.instrument()
         for name in names:

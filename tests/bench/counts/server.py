@@ -3,20 +3,18 @@
 import contextlib
 import copy
 import dataclasses
-import mmap
 import os
 import pathlib
 import re
 import shlex
 import shutil
-import struct
 import sys
-import time
 import urllib.request
 
 from tests.harness import unpinned
 from tests.harness.cluster import Cluster
 from tests.harness.process import run
+from tests.harness.slow_clock import SlowClock
 
 CALLGRIND = [
     *("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-line=no"),
@@ -43,12 +41,7 @@ class Server:
         self.binary, self.cluster = binary, Cluster(1, binary=binary, placement=placement)
         (self.node,) = self.cluster.nodes
         self.directory = self.cluster.directory
-        self.library, self.clock_file = self.directory / "slow_clock.so", self.directory / "clock"
-        source = pathlib.Path(__file__).with_name("slow_clock.c")
-        run("cc", "-O2", "-shared", "-fPIC", "-o", self.library, source)
-        with self.clock_file.open("w+b") as file:
-            file.truncate(struct.calcsize("3q"))
-            self.clock = stack.enter_context(mmap.mmap(file.fileno(), 0))
+        self.clock = SlowClock(stack, self.directory)
         if instances > 1:
             self.node.use_cores(range(instances))
         self.node.startup_seconds = 300
@@ -62,7 +55,7 @@ class Server:
         """Makes the node start under `tool`, on one core so that it never spins."""
         core = sorted(os.sched_getaffinity(0))[-1]
         words = ["taskset", "-c", core, "chrt", "--batch", 0, sys.executable, unpinned.__file__]
-        words += ["env", f"LD_PRELOAD={self.library}", f"SLOW_CLOCK={self.clock_file}", *tool]
+        words += [*self.clock.launcher, *tool]
         prefix, binary = shlex.join(map(str, words)), shlex.quote(str(self.binary))
         self.node.binary = self.directory / "basalt"
         self.node.binary.write_text(
@@ -76,7 +69,7 @@ class Server:
         Its clocks run 10 times slower, so that it keeps its leaders but still builds mirrors soon.
         """
         self.node.stop()
-        self.slow_down(stages=1)
+        self.clock.slow_down(stages=1)
         self.launch_with([*CALLGRIND, f"--callgrind-out-file={self.directory}/counts"])
         self.node.start()
         # The sessions are spread evenly only over instances that are ready.
@@ -86,28 +79,19 @@ class Server:
             instance.wait_ready(self.node.startup_seconds)
         self.cluster.wait_online(self.node.instances, self.node.startup_seconds)
 
-    def slow_down(self, stages: int = 2) -> None:
-        """Makes the clocks run `10 ** stages` times slower than the real ones."""
-        with memoryview(self.clock).cast("q") as since:
-            for stage in range(stages):
-                since[stage] = since[stage] or time.monotonic_ns()
-
     def instrument(self) -> None:
         self.command("instrumentation", "on")
 
     def command(self, *words: str) -> None:
         run("vgdb", f"--pid={self.node.process.pid}", "--max-invoke-ms=10", *words)
 
-    def clock_calls(self) -> int:
-        return int(struct.unpack_from("q", self.clock, 16)[0])
-
     def begin_counting(self) -> None:
         self.command("zero")
-        self.first_clock_call = self.clock_calls()
+        self.first_clock_call = self.clock.system_calls()
 
     def end_counting(self, keep_as: pathlib.Path | None) -> Counts:
         """Returns the counts since `begin_counting`. `keep_as` is the prefix of their files."""
-        clock_calls = self.clock_calls() - self.first_clock_call
+        clock_calls = self.clock.system_calls() - self.first_clock_call
         self.command("dump")
         counts = Counts([], -clock_calls)
         for dump in sorted(self.directory.glob("counts.*-*")):
