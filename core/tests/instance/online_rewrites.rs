@@ -432,21 +432,26 @@ fn change_of_several_tables_that_queues_behind_a_copy_delays_no_writer() {
 }
 
 #[test]
-fn short_transaction_that_has_read_a_converted_column_can_still_write() {
+fn transaction_that_has_read_a_converted_column_can_still_write() {
     let mut world = cluster_with(2, 1, "distributed by (id)");
     let read = ("begin; select k from t where id = 1", "SELECT 1");
     world.expect(0, IDLE, &[read]);
     world.query(0, DDL, "alter table t alter k type bigint");
-    while progress(&world).is_none_or(|of| of.phase != RewritePhase::Switching) {
+    while progress(&world).is_none_or(|of| of.phase != RewritePhase::WaitingForTransactions) {
         world.step();
     }
-    world.run(Duration::from_millis(40));
+    world.query(0, WRITER, &write(2));
+    world.run(Duration::from_millis(20));
+    world.assert_received(0, WRITER, "UPDATE 1");
+    world.run(Duration::from_secs(3));
     world.expect(0, IDLE, &[("update t set pad = null where id = 1; commit", "COMMIT")]);
     world.run(Duration::from_secs(1));
     world.assert_received(0, DDL, "ALTER TABLE");
-    // A long one does not hold up the change.
+    // A long one does not prevent the change.
     world.expect(0, IDLE, &[read]);
-    world.expect(0, DDL, &[("alter table t alter k type int", "ALTER TABLE")]);
+    world.query(0, DDL, "alter table t alter k type int");
+    world.run(Duration::from_secs(7));
+    world.assert_received(0, DDL, "ALTER TABLE");
 }
 
 #[test]

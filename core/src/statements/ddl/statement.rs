@@ -232,6 +232,7 @@ pub(super) async fn apply(
             return Ok([resolution.notices, blocked, warnings].concat());
         }
         Box::pin(yielding_lock::await_other_changes(owners, call, &missing)).await?;
+        Box::pin(yielding_lock::lock_with_partitions(owners, call, &missing)).await?;
         for (table, mode) in missing {
             yielding_lock::lock(owners, call, &table, mode).await?;
             held.insert(table.id, mode);

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{SqlResult, SqlState, TransactionId};
+use basalt_base::{GroupId, SqlResult, SqlState, TableId, TransactionId};
 use basalt_cluster::activity::WaitEvent;
 use basalt_plan::Plan;
 use basalt_runtime::Mono;
@@ -18,6 +18,7 @@ use basalt_types::schema::{TableDef, TableRef};
 
 use super::message::DraftRequest;
 use crate::context::replicas::ring_replica::RingReplica;
+use crate::services::wait;
 use crate::transactions::txn::commit::rollback_to_savepoint;
 use crate::transactions::txn::locks::table_admission::lock_timeout;
 use crate::transactions::txn::locks::table_owners::Owners;
@@ -144,5 +145,92 @@ pub async fn lock(
             owners.lock_yielding(call.context.values.backend_pid, table, mode, timeout).await
         }
         _ => owners.lock_for_change(call.context, table, mode).await,
+    }
+}
+
+/// Takes `locks` together if they include a partitioned table and some of its partitions. One at a
+/// time, they would deadlock with every transaction that has changed one partition and goes on to
+/// use the parent or another partition.
+///
+/// # Errors
+/// `55P03` after `lock_timeout`, or `40P01` for a deadlock.
+pub async fn lock_with_partitions(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    locks: &[(TableRef, TableLockMode)],
+) -> SqlResult<()> {
+    let blocking = || locks.iter().filter(|(_, mode)| mode.blocks_writes()).map(|(table, _)| table);
+    let ancestors = BTreeSet::from_iter(blocking().flat_map(|table| &table.partitioning.ancestors));
+    let Some(parent) = blocking().find(|table| ancestors.contains(&table.id)) else {
+        return Ok(());
+    };
+    let Owners { instance, transaction, .. } = owners;
+    let (pid, timeout) =
+        (call.context.values.backend_pid, call.context.settings.borrow().timeouts().lock);
+    let deadline = timeout.map(|timeout| instance.borrow().env.now.mono + timeout);
+    owners.lock_for_change(call.context, parent, TableLockMode::ShareUpdateExclusive).await?;
+    let mut queue_time = FIRST_QUEUE_TIME;
+    loop {
+        let done = transaction.completed_statements();
+        if try_lock_together(owners, pid, locks, queue_time).await? {
+            return Ok(());
+        }
+        basalt_runtime::sometimes!("schema: a change waits for the users of partitions");
+        transaction.roll_back_to(done);
+        rollback_to_savepoint(instance, transaction);
+        if deadline.is_some_and(|end| instance.borrow().env.now.mono >= end) {
+            return Err(lock_timeout());
+        }
+        // Unlike the requests for several locks, this wait is visible to deadlock detection.
+        for (table, mode) in locks {
+            owners.await_users(pid, table, *mode, deadline).await?;
+        }
+        queue_time = queue_time.saturating_mul(2);
+    }
+}
+
+/// Requests `locks` in rounds, and returns whether they were all granted within `queue_time`. If
+/// not, the next attempt of the transaction releases them. A transaction that already uses one of
+/// the tables may go on to use all of them.
+///
+/// The transaction's weaker locks already keep out other schema changes, and keep the buckets on
+/// their replica sets.
+pub async fn try_lock_together(
+    owners: Owners<'_>,
+    pid: i32,
+    locks: &[(TableRef, TableLockMode)],
+    queue_time: Duration,
+) -> SqlResult<bool> {
+    let transaction = owners.transaction;
+    let mut targets: Vec<(GroupId, TableId, TableLockMode)> = Vec::new();
+    for (table, mode) in locks {
+        let groups = owners.groups(&owners.placement([&**table]));
+        targets.extend(groups.into_iter().map(|group| (group, table.id, *mode)));
+    }
+    let deadline = owners.instance.borrow().env.now.mono + queue_time;
+    let mut exempt: Vec<TransactionId> = Vec::new();
+    transaction.next_attempt();
+    loop {
+        let request = |&(group, table, mode): &(GroupId, TableId, TableLockMode)| {
+            let (transaction, exempt) = (transaction.progress(group), exempt.clone());
+            owners.call(group, DraftRequest::Lock { transaction, pid, table, mode, exempt })
+        };
+        let (mut users, mut is_ready) = (BTreeSet::new(), true);
+        for status in wait::join(targets.iter().map(request)).await {
+            let status = status?;
+            is_ready &= status.is_ready;
+            users.extend(status.users);
+        }
+        // An exempt transaction may have started to use a table after that table's response.
+        if is_ready && exempt.is_empty() {
+            // The locks of a completed statement outlast later attempts.
+            transaction.next_attempt();
+            transaction.next_statement();
+            return Ok(true);
+        }
+        if !is_ready && owners.instance.borrow().env.now.mono >= deadline {
+            return Ok(false);
+        }
+        exempt = Vec::from_iter(users);
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlResult, TableId, TransactionId};
+use basalt_base::{SqlResult, TableId, TransactionId};
 use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::rewrite_progress::RewritePhase;
 use basalt_runtime::Mono;
@@ -19,18 +19,17 @@ use basalt_types::schema::TableRef;
 use super::copier::Copier;
 use super::participants::Participants;
 use crate::services::wait;
-use crate::statements::ddl::message::DraftRequest;
+use crate::statements::ddl::yielding_lock::try_lock_together;
 use crate::transactions::txn::locks::table_admission::lock_timeout;
-use crate::transactions::txn::locks::table_owners::Owners;
 
 /// How long the first attempts keep new writers waiting for the open ones.
 const FIRST_QUEUE_TIME: Duration = Duration::from_millis(80);
 /// The number of attempts after which that time doubles, so that long transactions which always
 /// overlap cannot starve the change.
 const ATTEMPTS_PER_DOUBLING: u32 = 5;
-/// The number of attempts that also wait for the transactions that have only read a converted table.
-/// Such a transaction fails if it continues after the switch, but a long report must not delay that.
-const ATTEMPTS_WITH_READERS: u32 = 2;
+/// How long the change also waits for the transactions that have only read a converted table. Such a
+/// transaction fails if it continues after the switch, but a long report must not prevent that.
+const READER_WAIT: Duration = Duration::from_secs(5);
 
 /// Locks the writers out, and keeps the copies of `copier` nearly current while it waits. The
 /// `converted` tables have columns whose values change.
@@ -38,11 +37,34 @@ const ATTEMPTS_WITH_READERS: u32 = 2;
 /// # Errors
 /// `55P03` after `lock_timeout`, or the errors of catching up.
 pub async fn lock(copier: &mut Copier<'_>, converted: &BTreeSet<TableId>) -> SqlResult<()> {
-    let Participants { owners, call, switch, .. } = copier.participants;
+    let Participants { call, switch, .. } = copier.participants;
     let (context, locks) = (call.context, &switch.locks[..]);
-    let (instance, pid) = (owners.instance, context.values.backend_pid);
     copier.converge().await?;
     let timeout = context.settings.borrow().timeouts().lock;
+    let mut with_readers = locks.to_vec();
+    for (_, mode) in with_readers.iter_mut().filter(|(table, _)| converted.contains(&table.id)) {
+        *mode = TableLockMode::AccessExclusive;
+    }
+    if !converted.is_empty() {
+        let patience = timeout.map_or(READER_WAIT, |timeout| timeout.min(READER_WAIT));
+        match lock_within(copier, &with_readers, Some(patience), u32::MAX).await {
+            Err(error) if error == lock_timeout() => {}
+            locked => return locked,
+        }
+    }
+    lock_within(copier, locks, timeout, ATTEMPTS_PER_DOUBLING).await
+}
+
+/// Takes `locks` within `timeout`, or fails like [`lock`]. The time for which writers must queue
+/// doubles after each `attempts_per_doubling`.
+async fn lock_within(
+    copier: &mut Copier<'_>,
+    locks: &[(TableRef, TableLockMode)],
+    timeout: Option<Duration>,
+    attempts_per_doubling: u32,
+) -> SqlResult<()> {
+    let Participants { owners, call, .. } = copier.participants;
+    let (instance, pid) = (owners.instance, call.context.values.backend_pid);
     let deadline = timeout.map_or(Mono::NEVER, |timeout| instance.borrow().env.now.mono + timeout);
     let (mut attempts, mut queue_time) = (0_u32, FIRST_QUEUE_TIME);
     loop {
@@ -55,13 +77,7 @@ pub async fn lock(copier: &mut Copier<'_>, converted: &BTreeSet<TableId>) -> Sql
         }
         copier.set_phase(RewritePhase::Switching);
         let done = owners.transaction.completed_statements();
-        let mut wanted = locks.to_vec();
-        for (table, mode) in &mut wanted {
-            if attempts < ATTEMPTS_WITH_READERS && converted.contains(&table.id) {
-                *mode = TableLockMode::AccessExclusive;
-            }
-        }
-        let locked = try_lock(owners, pid, &wanted, queue_time).await;
+        let locked = try_lock_together(owners, pid, locks, queue_time).await;
         if copier.participants.survive(locked).await? == Some(true) {
             copier.participants.locked_after = Some(done);
             return Ok(());
@@ -74,7 +90,7 @@ pub async fn lock(copier: &mut Copier<'_>, converted: &BTreeSet<TableId>) -> Sql
         wait::pause_for(instance, FIRST_QUEUE_TIME).await;
         copier.converge().await?;
         attempts += 1;
-        if attempts.is_multiple_of(ATTEMPTS_PER_DOUBLING) {
+        if attempts.is_multiple_of(attempts_per_doubling) {
             queue_time = queue_time.saturating_mul(2);
         }
     }
@@ -107,49 +123,4 @@ async fn await_users(
         }
     }
     Ok(has_waited)
-}
-
-/// Requests `locks` in rounds, and returns whether they were all granted within `queue_time`. If
-/// not, the next attempt of the transaction releases them.
-///
-/// The transaction's weaker locks already keep out other schema changes, and keep the buckets on
-/// their replica sets.
-async fn try_lock(
-    owners: Owners<'_>,
-    pid: i32,
-    locks: &[(TableRef, TableLockMode)],
-    queue_time: Duration,
-) -> SqlResult<bool> {
-    let transaction = owners.transaction;
-    let mut targets: Vec<(GroupId, TableId, TableLockMode)> = Vec::new();
-    for (table, mode) in locks {
-        let groups = owners.groups(&owners.placement([&**table]));
-        targets.extend(groups.into_iter().map(|group| (group, table.id, *mode)));
-    }
-    let deadline = owners.instance.borrow().env.now.mono + queue_time;
-    let mut exempt: Vec<TransactionId> = Vec::new();
-    transaction.next_attempt();
-    loop {
-        let request = |&(group, table, mode): &(GroupId, TableId, TableLockMode)| {
-            let (transaction, exempt) = (transaction.progress(group), exempt.clone());
-            owners.call(group, DraftRequest::Lock { transaction, pid, table, mode, exempt })
-        };
-        let (mut users, mut is_ready) = (BTreeSet::new(), true);
-        for status in wait::join(targets.iter().map(request)).await {
-            let status = status?;
-            is_ready &= status.is_ready;
-            users.extend(status.users);
-        }
-        // An exempt transaction may have started to use a table after that table's response.
-        if is_ready && exempt.is_empty() {
-            // The locks of a completed statement outlast later attempts.
-            transaction.next_attempt();
-            transaction.next_statement();
-            return Ok(true);
-        }
-        if !is_ready && owners.instance.borrow().env.now.mono >= deadline {
-            return Ok(false);
-        }
-        exempt = Vec::from_iter(users);
-    }
 }
