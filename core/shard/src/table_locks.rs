@@ -48,6 +48,8 @@ struct TableLock {
     /// The transactions that may still use the table, because they used it before the lock was
     /// requested, here or on another replica set. The lock is granted once there are none.
     exempt: Vec<TransactionId>,
+    /// Whether the lock is one of [`TableLocks::lock_for_priority`].
+    is_for_priority: bool,
 }
 
 #[derive(Debug)]
@@ -84,7 +86,8 @@ impl TableLocks {
         let locks = self.locks.get(&table).into_iter().flatten();
         let conflicting = locks.filter(move |lock| {
             let is_exempt = |id| id == lock.request.transaction || lock.exempt.contains(&id);
-            lock.request.mode.conflicts_with(mode) && !transaction.is_some_and(is_exempt)
+            lock.request.mode.conflicts_with(mode)
+                && !transaction.map_or(lock.is_for_priority, is_exempt)
         });
         conflicting.map(|lock| lock.request.transaction)
     }
@@ -123,13 +126,27 @@ impl TableLocks {
         exempt: Vec<TransactionId>,
     ) {
         let locks = self.locks.entry(request.table).or_default();
-        match locks.iter_mut().find(|lock| lock.request == request) {
+        match locks.iter_mut().find(|lock| lock.request == request && !lock.is_for_priority) {
             Some(lock) => lock.exempt = exempt,
             None => {
                 let (statement, attempt) = (progress.completed_statements + 1, progress.attempt);
-                locks.push(TableLock { request, statement, attempt, exempt });
+                let is_for_priority = false;
+                locks.push(TableLock { request, statement, attempt, exempt, is_for_priority });
             }
         }
+    }
+
+    /// Takes a lock that only gives a running statement priority, and protects nothing. It blocks
+    /// the statements of all transactions except those in `exempt`. Other locks, and statements
+    /// outside transactions, ignore it.
+    pub fn lock_for_priority(&mut self, request: TableRequest, exempt: Vec<TransactionId>) {
+        let lock = TableLock { request, statement: 0, attempt: 0, exempt, is_for_priority: true };
+        self.locks.entry(request.table).or_default().push(lock);
+    }
+
+    /// Releases the locks of [`TableLocks::lock_for_priority`] that `transaction` holds.
+    pub fn release_priority(&mut self, transaction: TransactionId) {
+        self.release_if(|lock| lock.is_for_priority && lock.request.transaction == transaction);
     }
 
     /// Releases all locks of `transaction` and ends its wait.

@@ -130,6 +130,7 @@ mod snapshot_files;
 mod snapshot_interval;
 mod spill;
 mod stale_catalog;
+mod starvation;
 mod statement_atomicity;
 mod statement_runner;
 mod statement_snapshots;

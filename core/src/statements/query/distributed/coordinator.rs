@@ -57,6 +57,8 @@ const OPTIMISTIC_ATTEMPTS: u32 = 2;
 /// The same number for a query that reserves its reads. Its transaction is expected to write, which
 /// an old snapshot would prevent.
 const RESERVING_ATTEMPTS: u32 = 10;
+/// The time that one attempt may spend on restarts after stale reads.
+const RESTART_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Executes a distributed statement to completion, and commits it if it is an autocommit statement.
 pub async fn run(
@@ -414,8 +416,18 @@ async fn run_until_valid(
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let mut retry = RetryPolicy::new(RetryScope::Statement);
+    let mut second_attempt_began = None;
     loop {
-        match run_once(instance, statement, transaction, interrupt, rows).await {
+        let result = run_once(instance, statement, transaction, interrupt, rows).await;
+        // Restarts gain no priority, so a long statement leaves them to its caller. The first
+        // attempt does not count, because it may have spent its time in the queue for a row.
+        if result.is_err() {
+            let now = instance.borrow().env.now.mono;
+            if now.since(*second_attempt_began.get_or_insert(now)) >= RESTART_TIME_MAX {
+                return result;
+            }
+        }
+        match result {
             // After an irreversible effect, the next attempt fails with an error that explains it.
             Err(error) if retry.allows(&error, !statement.side_effects.has_released_rows.get()) => {
             }

@@ -13,7 +13,8 @@
 //! tables is truncated or redefined, that state is gone and the statement restarts. Writes are
 //! optimistic: they must be based on the latest rows, so the statement also restarts if another
 //! statement has modified its tables. After [`OPTIMISTIC_ATTEMPTS`] restarts it locks its tables
-//! against other writers, which guarantees progress under any load. Readers are not blocked.
+//! against other writers, and then takes [`priority`] over those that hold locks too, which
+//! guarantees progress under any load. Readers are not blocked.
 //!
 //! A statement in an explicit transaction reads at the transaction's snapshot and buffers its
 //! writes in the transaction. A statement that needs a row locked by another transaction waits for
@@ -27,6 +28,7 @@ mod insert_order;
 pub mod local_slice;
 pub mod on_follower;
 pub mod point_query;
+mod priority;
 pub mod streaming;
 mod turns;
 
@@ -49,6 +51,7 @@ use self::attempt::{
     AttemptOutcome, StatementAttempt, StatementResult, has_lost_snapshot, table_versions,
 };
 use self::finish_attempt::{buffer_large_writes, commit_large, in_doubt_conflict};
+use self::priority::Priority;
 use self::streaming::outlives_schema_changes;
 use super::planning::must_wait_for_catalog;
 use super::route::must_take_global_snapshot;
@@ -68,6 +71,8 @@ use crate::transactions::txn::snapshots::one_set;
 
 /// The number of restarts after which a statement locks its tables against other writers.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
+/// The number of restarts after which a statement takes [`Priority`].
+const ATTEMPTS_BEFORE_PRIORITY: u32 = 4;
 /// The number of an ended attempt's buffered rows that are freed per turn.
 const ROWS_FREED_PER_TURN: usize = 5_000;
 /// The maximum number of times that an autocommit statement releases its locks and restarts after a
@@ -173,7 +178,7 @@ pub async fn run(
         wait::next_turn(instance).await;
     }
     let mut allowance = instance.borrow().env.wait_allowance();
-    let mut exclusive = None;
+    let (mut exclusive, mut priority) = (None, None);
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
     loop {
@@ -198,7 +203,7 @@ pub async fn run(
         let transaction = context.transaction.as_ref().map(|own| own.id());
         if instance.borrow().admission().blocked_table(transaction, uses.clone()).is_some() {
             // The holder of the table lock may need what this statement has locked so far.
-            (exclusive, locks) = (None, None);
+            (exclusive, priority, locks) = (None, None, None);
             let waiter = WaitingSession::from_context(context);
             let waited =
                 table_admission::wait_for_tables(instance, transaction, uses, waiter, interrupt);
@@ -229,6 +234,7 @@ pub async fn run(
             if let Err(error) = interrupt.check() {
                 return Some((Err(error), None));
             }
+            priority = None;
             let has_timeout = reason.has_timeout(&instance.borrow().replicas);
             // The pauses between the queries about a transaction in doubt count too.
             was_in_doubt = reason == WriteDelay::LargeTransaction && (has_timeout || was_in_doubt);
@@ -249,6 +255,7 @@ pub async fn run(
             }
         }
         if must_wait_for_catalog(&instance.borrow().replicas, statement.prepared) {
+            priority = None;
             if let Err(error) = wait_for_known_catalog(instance, interrupt).await {
                 return Some((Err(error), None));
             }
@@ -263,9 +270,18 @@ pub async fn run(
         if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
             exclusive = Some(lock_exclusively(&mut instance.borrow_mut().env, statement));
         }
+        if outdated >= ATTEMPTS_BEFORE_PRIORITY
+            && (writes || statement.prepared.access.locks_any_rows())
+            && priority.is_none()
+        {
+            priority = Some(Priority::take(instance, statement));
+        }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
         let began = instance.borrow().env.now.mono;
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
+        if !matches!(outcome, AttemptOutcome::Outdated) {
+            priority = None;
+        }
         match outcome {
             AttemptOutcome::Finished(result) => return Some(result),
             AttemptOutcome::LeadershipLost | AttemptOutcome::Large(_) => return None,
