@@ -372,7 +372,7 @@ fn lower_join(join: Join) -> Physical {
         return Physical::DependentJoin(DependentJoin {
             kind,
             left: Box::new(lower(*left)),
-            is_volatile: right.is_volatile(),
+            is_volatile: right.is_volatile() || right.locks_on_demand(),
             right: lower_repeated(*right, &arguments),
             arguments,
             fallback: fallback.and_then(|fallback| lower_fallback(*fallback, kind, left_width)),

@@ -361,7 +361,7 @@ pub struct DependentJoin {
     /// The estimated number of output rows.
     pub rows: f64,
     pub fallback: Option<HashFallback>,
-    /// Whether the right input may be volatile, so that the order of its executions is observable.
+    /// Whether the right input may be volatile or lock rows, so that each execution is observable.
     pub is_volatile: bool,
 }
 

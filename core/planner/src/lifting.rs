@@ -4,7 +4,7 @@ use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::access_path::is_indexed;
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::Scan;
+use basalt_plan::logical::{Scan, SortKey};
 use basalt_types::SqlType;
 
 /// Rewrites the root of `plan` so that more of it can become a part. `is_call` selects the
@@ -28,6 +28,45 @@ pub fn lift_calls(plan: &mut Logical, is_call: fn(&Expr) -> bool) {
         }
         other => other,
     };
+}
+
+/// If `plan` sorts a lateral join by columns of its left side, and the right side calls user code,
+/// sorts the left side instead. A consumer that stops early then saves the remaining calls.
+///
+/// The calls keep the join out of any part. It thus runs on one instance, and preserves the order.
+pub fn sort_before_calls(plan: &mut Logical) {
+    if let Logical::Sort { input, keys } = plan
+        && sort_left_side(input, keys.clone())
+    {
+        *plan = std::mem::replace(&mut **input, Logical::one_row());
+    }
+}
+
+/// Sorts the left side of the join below the projections of `plan` by `keys`. Returns false, and
+/// changes nothing, unless [`sort_before_calls`] applies.
+fn sort_left_side(plan: &mut Logical, mut keys: Vec<SortKey>) -> bool {
+    match plan {
+        Logical::Project { input, exprs } if !exprs.iter().any(Expr::is_volatile) => {
+            for key in &mut keys {
+                let Expr::Column { index, .. } = &mut key.expr else { return false };
+                let Some(at) = exprs[*index].column_position() else { return false };
+                *index = at;
+            }
+            sort_left_side(input, keys)
+        }
+        Logical::Join(join) if !join.arguments.is_empty() => {
+            let width = join.left.width();
+            let is_left = |key: &SortKey| key.expr.column_position().is_some_and(|at| at < width);
+            if !keys.iter().all(is_left) || !join.right.calls_user_code() {
+                return false;
+            }
+            let input = Box::new(std::mem::replace(&mut *join.left, Logical::one_row()));
+            *join.left = Logical::Sort { input, keys };
+            sort_before_calls(&mut join.left);
+            true
+        }
+        _ => false,
+    }
 }
 
 /// Moves the conditions of `scan` that `is_call` selects into a filter above it.

@@ -27,7 +27,7 @@ use basalt_types::SqlType;
 use basalt_types::schema::TableDef;
 
 use crate::lazy;
-use crate::lifting::lift_calls;
+use crate::lifting::{lift_calls, sort_before_calls};
 
 /// The least memory that a part takes for each value of a CTE that it contains, in bytes. A join in
 /// the remainder is slower, so it is chosen only if the values would fill the statement's memory.
@@ -143,6 +143,9 @@ impl Parts {
 
     /// Replaces the parts of `plan` with scans.
     fn extract(&self, plan: &mut Logical, Demand { may_stop, is_fetched }: Demand) {
+        if may_stop {
+            sort_before_calls(plan);
+        }
         let keeps_locks = may_stop && plan.locks_on_demand() || plan.locks_after_changes();
         let waits_for_fetch =
             self.is_lazy && lazy::has_effects(plan) || is_fetched && lazy::computes_columns(plan);

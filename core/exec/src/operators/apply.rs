@@ -26,6 +26,9 @@ pub struct ApplyExec<'p> {
     right: Subplan<'p>,
     /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
+    /// The number of further rows after which the consumer will probably stop, if it has announced
+    /// one and the right side is volatile.
+    probable: Option<usize>,
     deferred_error: DeferredError,
     /// The order of the left rows that the consumer relies on.
     order: Vec<SortKey>,
@@ -58,6 +61,7 @@ impl<'p> ApplyExec<'p> {
             current: None,
             right: Subplan::new(&plan.right, &plan.arguments, wanted, plan.is_volatile),
             ready,
+            probable: None,
             deferred_error,
             order: Vec::new(),
             lookups: 0,
@@ -115,8 +119,9 @@ impl<'p> ApplyExec<'p> {
         let row_at_a_time = context.procedural.is_some();
         while self.ready.len() < full_batch_rows() || row_at_a_time && self.current.is_some() {
             // A LIMIT above may have enough: return these rows before fetching more left ones.
+            let has_enough = self.probable.is_some_and(|count| self.ready.len() >= count);
             let left_batch_is_done =
-                (self.pending.len() == 0 || row_at_a_time) && !self.ready.is_empty();
+                (self.pending.len() == 0 || row_at_a_time || has_enough) && !self.ready.is_empty();
             if self.current.is_none()
                 && (left_batch_is_done || !ready!(self.start_left_row(context))?)
             {
@@ -183,10 +188,12 @@ impl Operator for ApplyExec<'_> {
             return join.next(context);
         }
         let batch = std::mem::take(&mut self.ready);
+        self.probable = self.probable.map(|count| count.saturating_sub(batch.len()));
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
     }
 
     fn start_small(&mut self, count: usize) {
+        self.probable = self.plan.is_volatile.then_some(count);
         self.left.start_small(left_rows_for(count, &self.plan.left, self.plan.rows));
     }
 
