@@ -72,7 +72,7 @@ impl Binder<'_> {
         self.resolve_expr(expr, &mut |binder, expr| {
             let value = binder.expr(expr, &mut ExprBinder::new(&Scope::default(), "DEFAULT"))?;
             binder.record_conversion(expr, ty);
-            binder.exprs.coerce(value, ty, -1, CastContext::Assignment).map(drop)
+            binder.coerce(value, ty, -1, CastContext::Assignment).map(drop)
         })
     }
 }

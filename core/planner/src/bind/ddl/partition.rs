@@ -224,9 +224,8 @@ impl DdlBinder<'_, '_> {
         if self.subqueries.len() > subqueries || !clause.marks.is_empty() {
             return Err(unsupported("cannot use subquery in partition bound"));
         }
-        reject_user_code(&value)?;
         let key = &partition_keys(parent)?[at];
-        let converted = self.exprs.coerce(value, key.ty(), key.typmod(), CastContext::Assignment);
+        let converted = self.coerce(value, key.ty(), key.typmod(), CastContext::Assignment);
         let value = converted.map(Expr::fold).map_err(|error| {
             if error.state != SqlState::CannotCoerce {
                 return without_position(error);
@@ -238,6 +237,7 @@ impl DdlBinder<'_, '_> {
                 format!("specified value cannot be cast to type {ty} for column \"{column}\"");
             SqlError::new(SqlState::DatatypeMismatch, message)
         })?;
+        reject_user_code(&value)?;
         let column = &parent.columns[usize::from(parent.partition_columns()[at])];
         let Some(domain) = column.domain.as_deref().filter(|of| of.has_constraints()) else {
             return Ok(value);

@@ -28,8 +28,44 @@ impl Binder<'_> {
         typmod: i32,
         context: CastContext,
     ) -> SqlResult<Expr> {
-        let value = self.with_user_cast(value, ty, context)?;
+        let mut value = self.with_user_cast(value, ty, context)?;
+        self.cast_fields(&mut value, ty, context)?;
         self.exprs.coerce(value, ty, typmod, context)
+    }
+
+    /// Applies user-defined casts to the fields of the row constructors that `value` consists of.
+    /// The constructors keep their anonymous types, so `value` must be converted to `ty` next.
+    fn cast_fields(
+        &mut self,
+        value: &mut Expr,
+        ty: SqlType,
+        context: CastContext,
+    ) -> SqlResult<()> {
+        match (value, ty.uncollated()) {
+            (Expr::Row { fields, ty: from }, SqlType::Composite(to))
+                if from.is_anonymous() && !to.is_anonymous() =>
+            {
+                let (shape, context) = (to.shape(), context.max(CastContext::Assignment));
+                for (value, field) in fields.iter_mut().zip(shape.fields.iter()) {
+                    let taken = std::mem::replace(value, Expr::bool(true));
+                    *value = self.with_user_cast(taken, field.ty, context)?;
+                    self.cast_fields(value, field.ty, context)?;
+                }
+            }
+            (Expr::Array { elements, ty: SqlType::RecordArray }, array) => {
+                let Some(row) = array.element() else { return Ok(()) };
+                for element in elements {
+                    match element {
+                        Expr::Cast { input, ty: SqlType::Record, .. } => {
+                            self.cast_fields(input, row, context)?;
+                        }
+                        nested => self.cast_fields(nested, array, context)?,
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Like [`Binder::coerce`], but also checks the domains of the fields of `value` unless it had

@@ -575,10 +575,16 @@ impl Binder<'_> {
         for part in written {
             elements.push(self.with_depth_check(|b| b.array_of_type(part, ty, typmod, at))?);
         }
-        let is_uniform = elements.iter().all(|value| {
-            value.ty().uncollated() == elements[0].ty().uncollated()
-                && !matches!(value, Expr::Param { ty: SqlType::Unknown, .. })
+        // A user-defined cast applies only to single elements.
+        let has_user_cast = elements.first().is_some_and(|first| {
+            let types = [first.ty().uncollated(), element.uncollated()];
+            self.user_cast(types, CastContext::Explicit).is_some()
         });
+        let is_uniform = !has_user_cast
+            && elements.iter().all(|value| {
+                value.ty().uncollated() == elements[0].ty().uncollated()
+                    && !matches!(value, Expr::Param { ty: SqlType::Unknown, .. })
+            });
         if !is_uniform {
             let is_array = |value: &Expr| value.ty().element().is_some() && !value.ty().is_vector();
             let to = if elements.iter().any(is_array) { ty } else { element };
@@ -715,17 +721,23 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let Some([left, right]) = self.row_operands(left, right, at)? else {
             let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
-            self.refuse_user_equality([&left, &right], "IS DISTINCT FROM")?;
-            return self.exprs.is_distinct(left, right, negated);
+            return self.distinct_values([left, right], negated);
         };
         check_same_width(left.len(), right.len())?;
         let mut pairs = Vec::with_capacity(left.len());
         for (left, right) in left.iter().zip(right.iter()) {
             let (left, right) = (self.operand(left, at)?, self.operand(right, at)?);
-            self.refuse_user_equality([&left, &right], "IS DISTINCT FROM")?;
-            pairs.push(self.exprs.is_distinct(left, right, negated)?);
+            pairs.push(self.distinct_values([left, right], negated)?);
         }
         Ok(if negated { Expr::and(pairs) } else { Expr::or(pairs) })
+    }
+
+    /// Builds `IS [NOT] DISTINCT FROM` for two bound values.
+    fn distinct_values(&mut self, operands: [Expr; 2], negated: bool) -> SqlResult<Expr> {
+        self.refuse_user_equality(operands.each_ref(), "IS DISTINCT FROM")?;
+        self.with_implicit_casts(operands, |binder, [left, right]| {
+            binder.exprs.is_distinct(left, right, negated)
+        })
     }
 
     fn in_list(

@@ -44,7 +44,7 @@ impl Binder<'_> {
         if let Some(element) = row.ty().element()
             && self.has_field_domains(element)?
         {
-            Self::check_repeatable(row)?;
+            self.check_repeatable(row)?;
             let condition = self.field_check(&Expr::column(0, element), None)?;
             return Ok(condition.map(|condition| Expr::every_element(row.clone(), condition)));
         }

@@ -371,7 +371,7 @@ impl Binder<'_> {
                 _ => Expr::null(ty),
             };
             // An explicit cast would cut off a value that is too long.
-            let value = self.converted(value, ty)?;
+            let value = self.coerce(value, ty, -1, CastContext::Explicit)?;
             let value = self.exprs.coerce(value, ty, typmod, CastContext::Assignment)?;
             args.push(self.converted(value, SqlType::Text)?);
         }

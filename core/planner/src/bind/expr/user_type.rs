@@ -5,18 +5,18 @@ use std::sync::Arc;
 use basalt_ast::{self as ast, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::check_condition;
-use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr, RANGE_CONSTRUCTOR, overload};
+use basalt_expr::function::Body;
+use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr, Function, RANGE_CONSTRUCTOR, Volatility, overload};
 use basalt_plan::RowCheckStep;
 use basalt_plan::catalog::Relation;
 use basalt_types::composite::CompositeField;
-use basalt_types::function_def::FunctionDef;
+use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
 use super::function::is_built_in;
 use super::sql_function::check_depth;
 use crate::bind::{Binder, ExprBinder, is_temporary, type_names};
-use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
 const DOMAIN_CAST_NODES_MAX: usize = 100_000;
@@ -145,8 +145,8 @@ impl Binder<'_> {
     }
 
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the
-    /// constraints of `domain`. Returns `0A000` for a volatile value, which would be evaluated more
-    /// than once.
+    /// constraints of `domain`. If there are any, returns `0A000` for a volatile value, which would
+    /// be evaluated more than once.
     pub(in crate::bind) fn coerce_to_domain(
         &mut self,
         value: Expr,
@@ -168,7 +168,10 @@ impl Binder<'_> {
         value: &Expr,
         domain: &DomainDef,
     ) -> SqlResult<Vec<Expr>> {
-        Self::check_repeatable(value)?;
+        if !domain.has_constraints() {
+            return Ok(Vec::new());
+        }
+        self.check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
         self.require_domain_calls(domain);
         let mut conditions = Vec::new();
@@ -188,7 +191,7 @@ impl Binder<'_> {
     /// Returns a condition that is true if `value` satisfies the constraints of `domain`, and
     /// otherwise false.
     pub(super) fn satisfies_domain(&mut self, value: &Expr, domain: &DomainDef) -> SqlResult<Expr> {
-        Self::check_repeatable(value)?;
+        self.check_repeatable(value)?;
         check_domain_cast_size(value, domain)?;
         self.require_domain_calls(domain);
         let holds = |check: RowCheckStep| Expr::IsTruth {
@@ -202,8 +205,16 @@ impl Binder<'_> {
     }
 
     /// Fails with 0A000 if `value` could change between its check and its use.
-    pub(in crate::bind) fn check_repeatable(value: &Expr) -> SqlResult<()> {
-        if is_volatile(value) {
+    pub(in crate::bind) fn check_repeatable(&self, value: &Expr) -> SqlResult<()> {
+        // Every call that is not inlined is marked as volatile, whatever its routine declares.
+        let is_volatile = |function: &Function| match function.body {
+            Body::User(_) => {
+                let def = self.context.catalog.function_by_oid(function.oid);
+                def.is_none_or(|def| def.volatility == FunctionVolatility::Volatile)
+            }
+            _ => function.volatility == Volatility::Volatile,
+        };
+        if value.has_call(is_volatile) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
         }
         Ok(())
