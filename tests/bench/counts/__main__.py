@@ -38,6 +38,8 @@ CLIENTS_PER_INSTANCE = 32
 # The number of transactions of the single client on 16 replica sets.
 WIDE_TURNS = 100
 MIRROR_SECONDS_MAX = 300
+# The time for which the ring remembers the last bucket moves, and snapshots involve every set.
+SETTLING_SECONDS = 15
 THOUSANDS, CALLS, MESSAGES, SYNCS = "thousand instructions", "system calls", "messages", "syncs"
 APPLICATIONS = ["checkout", "job", "transfer", "comment", "edit"]
 Figures = dict[str, float]
@@ -155,7 +157,9 @@ def measure(key: str, names: list[str], args: argparse.Namespace) -> dict[str, F
         workloads.load(url, layout.placement == "sharded", set(names) <= workloads.ON_POSTS)
         if "tpcc" in names:
             workloads.load_tpcc(url, server.binary)
-        if key != "wide":
+        if key == "wide":
+            time.sleep(SETTLING_SECONDS)
+        else:
             server.restart_under_callgrind()
         count = 1 if key == "wide" else CLIENTS_PER_INSTANCE * layout.instances
         clients = [Client(url, number, layout.instances) for number in range(count)]
