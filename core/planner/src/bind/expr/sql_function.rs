@@ -193,6 +193,9 @@ impl Binder<'_> {
         {
             let mut values: Vec<Expr> =
                 given.extract_if(.., |(position, _)| *position == at).map(|(_, arg)| arg).collect();
+            // A default needs only an assignment cast, as in `day date DEFAULT now()`.
+            let context =
+                if values.is_empty() { CastContext::Assignment } else { CastContext::Implicit };
             let arg =
                 match (ty.element().filter(|_| packs && *mode == ParameterMode::Variadic), default)
                 {
@@ -212,7 +215,7 @@ impl Binder<'_> {
             all.push(if keeps_row_type {
                 arg
             } else {
-                self.coerce_checking_fields(arg, *ty, -1, CastContext::Implicit)?
+                self.coerce_checking_fields(arg, *ty, -1, context)?
             });
         }
         self.record_reference(name, def.oid);
