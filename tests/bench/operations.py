@@ -116,7 +116,8 @@ def main() -> None:
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
     table = Table("Operation", f"The replication factor is {options.replicas}.")
     slow = 0
-    with shop.postgres() as postgres, replica_set(options.replicas) as basalt:
+    # A sync takes more CPU time than a short statement, so both servers must make theirs.
+    with shop.postgres("fsync=on") as postgres, replica_set(options.replicas) as basalt:
         for operation in read_operations():
             if not re.search(options.only, operation.name):
                 continue
