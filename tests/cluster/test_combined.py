@@ -46,7 +46,7 @@ pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb", "pg_ctl", "du")]
 # A Raft log grows to an eighth of the memory before it is compacted. With the smallest limit, that
 # happens several times in an hour.
 MEMORY = 64 << 20
-# Three snapshot intervals and five segments: see core/src/persistence/replication/log_compaction.rs.
+# Three snapshot intervals and five segments: see `log_compaction.rs` in the core.
 WAL_MB_MAX = 3 * 8 + 5 * 64
 TIERS = """{{default: {{replication_factor: {0}, bucket_count: 100}},
     cold: {{replication_factor: {0}, bucket_count: 50}},
