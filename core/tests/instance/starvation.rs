@@ -8,7 +8,8 @@ const LONG: ConnId = ConnId(1);
 const WRITERS: u64 = 3;
 const ROWS: u64 = 2_000;
 const STEP: Duration = Duration::from_millis(1);
-const STEPS_MAX: u64 = 20_000;
+/// The time for about eight attempts.
+const STEPS_MAX: u64 = 8_000;
 
 /// Runs `sql` after `setup` and beside writers that change another table first, so that they hold
 /// row locks. Asserts that it ends with `expected`, and that no writer fails.
