@@ -378,6 +378,30 @@ fn event_triggers_share_the_transaction_of_an_online_change() {
 }
 
 #[test]
+fn keys_are_checked_between_event_triggers_that_read() {
+    for (sets, event) in [(1, "start"), (2, "start"), (1, "end"), (2, "end")] {
+        let mut world = cluster_with(sets, 1, "distributed by (id)");
+        let setup = format!(
+            "create table log (n bigint primary key);
+             create function note() returns event_trigger language plpgsql as 'declare m int; begin
+                 select count(*) into m from log; perform from mirror; insert into log values (m); end';
+             create event trigger note on ddl_command_{event} execute function note()"
+        );
+        world.expect(0, DDL, &[(&setup, "CREATE EVENT TRIGGER")]);
+        for (change, result) in [
+            ("alter table t add seat int unique deferrable", "ALTER TABLE"),
+            ("alter table t alter k type bigint, add unique (tenant) deferrable", "23505"),
+            ("alter table t alter k type bigint, add unique (k) deferrable", "ALTER TABLE"),
+            ("select 'n' || count(*) || '.' from log", "n2."),
+        ] {
+            world.query(0, DDL, change);
+            world.run(Duration::from_secs(3));
+            world.assert_received(0, DDL, result);
+        }
+    }
+}
+
+#[test]
 fn buckets_move_after_the_change_and_delay_no_writer() {
     let (mut world, mut writes) = (cluster_with(2, 1, "distributed by (id)"), 0);
     world.expect(0, IDLE, &[("begin; lock t in row exclusive mode", "LOCK TABLE")]);

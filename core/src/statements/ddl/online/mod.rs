@@ -115,6 +115,10 @@ fn plan_queries(
     switch: &Switch,
     copies: &mut Vec<TableCopy>,
 ) -> Vec<QueriedKey> {
+    // The queries run at READ COMMITTED, which cannot keep the reads of an event trigger.
+    if !switch.is_resumable {
+        return Vec::new();
+    }
     let mut keys: Vec<QueriedKey> = Vec::new();
     for op in change.ops {
         let Some(old) = op.relation().and_then(|id| change.old_tables.get(&id)) else { continue };
@@ -185,6 +189,7 @@ pub async fn run(
     }
     let participants = Participants::new(owners, call, switch, storage);
     let mut copier = Copier::new(participants, copies, keys, room);
+    let is_read_committed = owners.transaction.is_read_committed();
     copier.copy_rows().await?;
     loop {
         switch::lock(&mut copier, &converted).await?;
@@ -192,6 +197,8 @@ pub async fn run(
             break;
         }
     }
+    // The queries have changed the level, and an event trigger may follow.
+    owners.transaction.enter_statement(is_read_committed);
     let mut copied = CopiedTables { queried_keys, ..CopiedTables::default() };
     for copy in copier.into_copies().into_iter().filter(|copy| !copy.is_only_watched) {
         let serials = copy.conversion.iter().flat_map(|of| &of.rewrite.sequence_columns);
