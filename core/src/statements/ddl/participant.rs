@@ -19,7 +19,7 @@ use basalt_shard::ShardReplica;
 use basalt_shard::schema_change::{NO_STORAGE, SchemaChange, ShardDraft, StorageOp};
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
-use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::transactions::transaction_lost;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
@@ -29,7 +29,6 @@ use basalt_types::{RowRef, RowWrite};
 
 use super::message::{DraftRequest, DraftStatus, Installation, OnlineReport, SequenceOperation};
 use super::online::{leader, patch_admission};
-use crate::context::env::Env;
 use crate::context::replicas::Replicas;
 use crate::context::state::{InstanceHandle, State};
 use crate::foundations::message::ResponseKind;
@@ -201,19 +200,19 @@ fn owned_in_homes(replicas: &Replicas) -> SqlResult<Vec<(TierBuckets, u16)>> {
 /// Returns the transactions, all or those `among`, whose use or lock of the table conflicts with
 /// `request`. Records the wait for them, so that a deadlock is detected.
 fn await_users(
-    env: &Env,
-    transactions: &mut Transactions,
+    state: &mut State,
     request: TableRequest,
     among: Option<&[TransactionId]>,
 ) -> SqlResult<Vec<TransactionId>> {
     let TableRequest { transaction: id, table, mode, .. } = request;
+    let transactions = &mut state.transactions;
     let lockers = transactions.table_locks.conflicting_lockers(request);
     let users = transactions.implicit_holders(id, table, mode).chain(lockers);
     let users: Vec<_> = users.filter(|id| among.is_none_or(|among| among.contains(id))).collect();
     if users.is_empty() {
         transactions.table_locks.stop_waiting(id);
     } else {
-        transactions.table_locks.wait(request, users.clone(), env.now)?;
+        state.wait_for_table(request, &users)?;
     }
     Ok(users)
 }
@@ -244,8 +243,7 @@ impl State {
                 let (pid, table, mode) = (*pid, *table, *mode);
                 let request = TableRequest { transaction: transaction.id, pid, table, mode };
                 self.begin_statement(*transaction, std::iter::empty())?;
-                status.users =
-                    await_users(&self.env, &mut self.transactions, request, among.as_deref())?;
+                status.users = await_users(self, request, among.as_deref())?;
                 status.users.is_empty()
             }
             DraftRequest::Install { transaction, opened_at, tables } => {
@@ -338,11 +336,7 @@ impl State {
         }
         if !blockers.is_empty() {
             basalt_runtime::sometimes!("schema: a table lock waits for other transactions");
-            return self
-                .transactions
-                .table_locks
-                .wait(request, blockers, self.env.now)
-                .map(|()| false);
+            return self.wait_for_table(request, &blockers).map(|()| false);
         }
         self.transactions.table_locks.stop_waiting(id);
         let has_large_commit = covered.iter().any(|table| self.replicas.is_table_locked(*table));

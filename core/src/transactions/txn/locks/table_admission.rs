@@ -79,6 +79,34 @@ impl WriteAdmission<'_> {
     }
 }
 
+impl State {
+    /// Starts or renews the wait of `request` for `blockers`.
+    ///
+    /// # Errors
+    /// `40P01` for a deadlock, with the table and the processes that are known to this leader.
+    pub fn wait_for_table(
+        &mut self,
+        request: TableRequest,
+        blockers: &[TransactionId],
+    ) -> SqlResult<()> {
+        let locks = &mut self.transactions.table_locks;
+        let Err(mut error) = locks.wait(request, blockers.to_vec(), self.env.now) else {
+            return Ok(());
+        };
+        let blocker = locks.status().into_iter().find(|lock| blockers.contains(&lock.transaction));
+        let store = self.replicas.shard.as_ref().map(|shard| &shard.store);
+        if let Some(table) = store.and_then(|store| store.table(request.table)) {
+            let blocked =
+                blocker.map_or(String::new(), |lock| format!("; blocked by process {}", lock.pid));
+            let (pid, mode, name) = (request.pid, request.mode.name(), &table.name);
+            error.add_detail(&format!(
+                "Process {pid} waits for {mode} on relation \"{name}\"{blocked}."
+            ));
+        }
+        Err(error)
+    }
+}
+
 /// Waits until `transaction` may use the tables in `uses`, or until this instance stops leading its
 /// replica set. `None` stands for a statement outside a transaction, which must hold no row locks.
 ///
@@ -125,11 +153,7 @@ pub async fn wait_for_tables(
             {
                 Err(no_leader(GroupId::RING))
             } else {
-                state
-                    .transactions
-                    .table_locks
-                    .wait(request, blockers.clone(), now)
-                    .map(|()| deadline)
+                state.wait_for_table(request, &blockers).map(|()| deadline)
             }
         };
         let until = match register(&mut instance.borrow_mut()) {

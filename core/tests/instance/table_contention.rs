@@ -1,4 +1,4 @@
-//! Tests that long statements and schema changes finish beside a stream of short transactions.
+//! Tests of long statements, schema changes and table locks that contend with other transactions.
 
 use super::isolation::on_both;
 use super::world::{change_limits, cluster_of};
@@ -101,5 +101,27 @@ fn change_of_a_partitioned_table_waits_for_its_writers_without_a_deadlock() {
                  b => ALTER TABLE"
             ));
         }
+    });
+}
+
+#[test]
+fn deadlock_of_table_locks_names_the_table_and_the_other_process() {
+    disable_replays();
+    on_both(|cluster| {
+        cluster.run(
+            "c: create table g (id int primary key) => CREATE
+             a: begin; lock h => LOCK TABLE
+             b: begin; lock g => LOCK TABLE
+             a: lock g => ...
+             b: lock h => ...",
+        );
+        cluster.world.run(Duration::from_secs(3));
+        let response = |client: usize| {
+            cluster.world.response(cluster.at[client], ConnId(client as u64 + 1)).unwrap().0
+        };
+        let responses = response(0) + &response(1);
+        assert!(responses.contains("waits for AccessExclusiveLock on relation"), "{responses}");
+        assert!(responses.contains("; blocked by process "), "{responses}");
+        cluster.run("a: rollback => ROLLBACK\n b: rollback => ROLLBACK");
     });
 }
